@@ -9,3 +9,10 @@ export function quoteLiteral(text: string): string {
     .replaceAll("\r", "\\r");
   return `${escaped === text ? "" : "E"}'${escaped.replaceAll("'", "''")}'`;
 }
+
+/** Quotes a word of a suggested command. Database users choose some of the names, and an operator pastes them. */
+export function commandWord(text: string): string {
+  return /^[\w./:=-]+$/.test(text)
+    ? text
+    : `'${text.replaceAll("'", "'\\''")}'`;
+}

@@ -84,7 +84,7 @@ const SHOW: CliCommand = ctlCommand({
   summary:
     "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
   about: [
-    `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(" and ")}.`,
+    `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}.`,
     "The values in the configuration files apply only at bootstrap.",
   ],
   examples: [
@@ -203,7 +203,7 @@ const SET: CliCommand = ctlCommand({
     "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
   about: [
     `The settings of the cluster are ${
-      CLUSTER_SETTING_NAMES.join(" and ")
+      CLUSTER_SETTING_NAMES.join(", ")
     }; they apply at once and cannot be unset.`,
     "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
     "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",

@@ -250,8 +250,9 @@ Deno.test("history shows the changes as an aligned table", async () => {
 
   assertEquals(code, 0);
   assertEquals(out.split("\n"), [
-    "EPOCH  WHEN                  KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN  GIVEN UP",
-    "4      1970-01-01T00:00:00Z  switchover  1     2   switchover  77   0       31    20       8        1     node 1: 2.0 kB, 3 commits",
+    "EPOCH  WHEN                  KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN",
+    "4      1970-01-01T00:00:00Z  switchover  1     2   switchover  77   0       31    20       8        1",
+    "Discarded, never acknowledged, in epoch 4: node 1: 2.0 kB, 3 commits",
     "",
   ]);
 });
@@ -263,7 +264,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     gap_ms: null,
     phases_ms: { detect: 5, seal: null },
     gave_up: EXPLAINED.rules,
-    given_up: [{ id: 1, bytes: 10, commits: null }],
+    given_up: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
   const { out } = await ctl(
     ["history", "--wide"],
@@ -271,8 +272,8 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
   );
   assertStringIncludes(
     out,
-    "1     -   switchover  -    5       -     -        -        -     " +
-      "rule: node 1 needs 1 of 2, 3 (epoch 3); node 1: 10 B",
+    "1     -   switchover  -    5       -     -        -        -\n" +
+      "Possibly lost in epoch 4: rule: node 1 needs 1 of 2, 3 (epoch 3); node 1: 10 B, 1 commit\n",
   );
 });
 
@@ -339,6 +340,6 @@ Deno.test("history says that a failover in the mode off may have lost commits", 
   );
   assertStringIncludes(
     out,
-    "possibly commits, because the synchronous mode was off",
+    "Possibly lost in epoch 4: commits, because the synchronous mode was off",
   );
 });

@@ -32,33 +32,46 @@ const COLUMNS = [
   "REASON",
   "GAP",
   ...FAILOVER_PHASES.map((phase) => phase.toUpperCase()),
-  "GIVEN UP",
 ];
 
 function nodeText(id: number): string {
   return id === 0 ? "-" : String(id);
 }
 
-/** Describes the WAL that members discarded, and why acknowledged commits may be missing. */
-function discardedCell(record: HistoryRecordJson): TableCell {
+/** What a change of primary has left behind: first what may have been acknowledged, then what never was. */
+function discardedLines(
+  record: HistoryRecordJson,
+): {
+  readonly title: string;
+  readonly text: string;
+  readonly isLoss: boolean;
+}[] {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
-  const lost = record.given_up.filter((one) => one.commits !== 0);
-  const parts = lost.map((one) => {
-    const { commits } = one;
-    const counted = commits === null
-      ? ""
-      : `, ${commits} ${commits === 1 ? "commit" : "commits"}`;
-    const { bytes } = one;
-    const amount = bytes === null ? "not counted" : formatRoundedBytes(bytes);
-    return `node ${one.id}: ${amount}${counted}`;
-  });
-  const { gave_up: rules, possible_loss: loss } = record;
-  const risks = rules.length === 0 && loss
-    ? [`possibly commits, because ${loss}`]
-    : rules.map((rule) => `rule: ${rule}`);
-  const text = [...risks, ...parts].join("; ");
-  if (text === "") return "-";
-  return risks.length === 0 ? text : { text, style: "red" };
+  const amounts = (mayBeAcknowledged: boolean): string[] =>
+    record.given_up.filter((one) =>
+      one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged
+    ).map(({ id, bytes, commits }) =>
+      bytes === null || commits === null
+        ? `node ${id}: not counted`
+        : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${
+          commits === 1 ? "commit" : "commits"
+        }`
+    );
+  const { gave_up: rules, possible_loss: loss, damage } = record;
+  const risks = [
+    ...loss ? [`commits, because ${loss}`] : [],
+    ...rules.map((rule) => `rule: ${rule}`),
+    ...amounts(true),
+  ];
+  return [
+    { title: "Possibly lost", text: risks.join("; "), isLoss: true },
+    { title: "Damage", text: damage ?? "", isLoss: true },
+    {
+      title: "Discarded, never acknowledged,",
+      text: amounts(false).join("; "),
+      isLoss: false,
+    },
+  ].filter(({ text }) => text !== "");
 }
 
 function recordRow(record: HistoryRecordJson): TableCell[] {
@@ -72,7 +85,6 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
     record.reason,
     formatCell(record.gap_ms),
     ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
-    discardedCell(record),
   ];
 }
 
@@ -90,14 +102,12 @@ async function fetchHistory(
       history.map(recordRow),
       paint,
     ),
-    ...isWide ? [] : history.flatMap((record) => {
-      const cell = discardedCell(record);
-      return cell === "-" ? [] : escapeLine(
-        `Given up in epoch ${record.epoch}: ${
-          typeof cell === "string" ? cell : cell.text
-        }`,
-      );
-    }),
+    ...history.flatMap((record) =>
+      discardedLines(record).map(({ title, text, isLoss }) => {
+        const line = escapeLine(`${title} in epoch ${record.epoch}: ${text}`);
+        return isLoss ? paint("red", line) : line;
+      })
+    ),
   ];
   return {
     body: { ...answer, history },
@@ -114,8 +124,9 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
   about: [
     "GAP is how long no write was acknowledged, as the nodes' own probes saw it; with --wide, the columns " +
     "from DETECT to OPEN are its phases. All in milliseconds. TO is empty while nobody was " +
-    "granted the epoch. GIVEN UP shows the WAL that members discarded to follow the new " +
-    "primary, and sync rules that a forced failover gave up.",
+    "granted the epoch. Lines below the table show the WAL that members discarded to follow the new " +
+    'primary. "Discarded, never acknowledged" is harmless: no client was told that it had committed. ' +
+    '"Possibly lost" is not.',
   ],
   examples: [
     { line: "pgraft ctl history", does: "List the latest changes" },

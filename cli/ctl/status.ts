@@ -121,6 +121,7 @@ function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
     `${one.name} (${one.id}): ${formatMemberNotes(one)}`
   );
   const lines = [
+    ...cluster.patience ? [cluster.patience] : [],
     ...notes,
     ...memberProblemLines(cluster),
     ...cluster.backup?.problems ?? [],

@@ -127,7 +127,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: The standby lacks more than 16 MB of WAL"
-          description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs a new clone."
+          description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
         expr: pgraft_postgresql_replay_lag_bytes > 16 * 1024 * 1024
@@ -145,7 +145,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: An unused slot on the primary keeps more than 512 MB of WAL"
-          description: "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (1 GB by default). Drop a slot of your own that nobody needs."
+          description: "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs."
 
       - alert: PgraftSlotLost
         expr: pgraft_postgresql_slot_lost == 1

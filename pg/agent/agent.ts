@@ -6,6 +6,7 @@ import {
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
+  mayStartUnconfirmed,
   plan,
 } from "../policy/mod.ts";
 import { type AgentState, loadAgentState } from "./agent_state.ts";
@@ -13,8 +14,14 @@ import { keepCheckpointed } from "./checkpoints.ts";
 import { proveConfiguration, reconcileConfig } from "./configuring.ts";
 import { updateDurableState } from "./durable_state_store.ts";
 import { executeStep } from "./execute_step.ts";
-import { clearFailures, recordFailure, recordStart } from "./failures.ts";
+import {
+  clearFailures,
+  logOnce,
+  recordFailure,
+  recordStart,
+} from "./failures.ts";
 import { holdGuard, releaseGuard } from "./guarding.ts";
+import { beatUntilStopped } from "./heartbeat.ts";
 import { dropOldData, endStaleJob } from "./job_runner.ts";
 import { expireView, setViewReusable } from "./latest_view.ts";
 import { confirmClusterState } from "./leader_contact.ts";
@@ -35,9 +42,11 @@ import type { Agent, AgentOptions } from "./ports.ts";
 import { probeUntilStopped } from "./probing.ts";
 import { reconcileHba } from "./reconcile_hba.ts";
 import { keepRegistered } from "./registering.ts";
+import { reportStopping } from "./report.ts";
 import { reconcileLogin, undoDrift } from "./server_files.ts";
 import { announceShutdown, stopRemovedServer } from "./shutdown.ts";
 import { closeServer } from "./standby_steps.ts";
+import { retainWal } from "./wal_supply.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
@@ -68,7 +77,7 @@ const FOUNDING_FAILED_MS = 30_000;
 /**
  * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
  * measured failovers. But it keeps a waiting agent's observations apart. Without it each wake-up would query
- * PostgreSQL again, and the two polls of R13 could come at the same moment.
+ * PostgreSQL again.
  */
 const YOUNG_MS = 5;
 /** How long a stop waits for running work. */
@@ -89,7 +98,10 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
   const agent = await loadAgentState(options);
   instance.onConnectionLost(() => agent.waker.wake());
   const forget = options.ports.onChange(() => agent.waker.wake());
-  const probing = probeUntilStopped(agent);
+  const probing = Promise.all([
+    probeUntilStopped(agent),
+    beatUntilStopped(agent),
+  ]);
   const running = run(agent);
   const registering = keepRegistered(agent);
   return {
@@ -100,13 +112,13 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
       agent.waker.wake();
     },
     async stop(onStop): Promise<void> {
+      reportStopping(agent);
       await announceShutdown(agent, onStop);
       forget();
       agent.stopping.abort();
       agent.waker.wake();
-      await probing;
       const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
-      await withTimeout(Promise.all([running, registering]), limits);
+      await withTimeout(Promise.all([probing, running, registering]), limits);
       await withTimeout(agent.tasks.settled(), limits);
       await end(agent, onStop);
     },
@@ -123,7 +135,7 @@ async function end(agent: AgentState, onStop: "keep" | "stop"): Promise<void> {
 }
 
 async function run(agent: AgentState): Promise<void> {
-  await confirm(agent);
+  await Promise.all([confirm(agent), startUnconfirmed(agent)]);
   while (!agent.stopping.signal.aborted) {
     try {
       await reconcileOnce(agent);
@@ -131,6 +143,20 @@ async function run(agent: AgentState): Promise<void> {
       await noteFailure(agent, messageOf(error));
     }
   }
+}
+
+/** After a restart of all nodes, recovery need not wait for the election. */
+async function startUnconfirmed(agent: AgentState): Promise<void> {
+  const { ports, log } = agent.options;
+  try {
+    const view = await observeNode(agent);
+    if (agent.contact.isConfirmed || ports.isRemoved()) return;
+    if (!mayStartUnconfirmed(ports.state(), view)) return;
+    await executeWhileReporting(agent, { kind: "start" });
+  } catch (error) {
+    log("warning", messageOf(error));
+  }
+  expireView(agent);
 }
 
 /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
@@ -197,7 +223,9 @@ async function reconcileOnce(agent: AgentState): Promise<void> {
       clearFailures(agent);
     }
     hurryStreaming(agent, view);
+    if (step.kind === "keep") logOnce(agent, step.why);
     await guardRunningPrimary(agent);
+    await retainWal(agent);
     await reconcileLogin(agent);
     await reconcileConfig(agent);
     await reconcileHba(agent);
@@ -239,9 +267,13 @@ async function noteConsistent(
   }
 }
 
-/** Starts a guard for a primary that an earlier agent left running. */
+/** Starts a guard for a primary that an earlier agent left running. A standby needs none. */
 async function guardRunningPrimary(agent: AgentState): Promise<void> {
-  if (agent.observed.view?.server.kind === "primary") await holdGuard(agent);
+  const server = agent.observed.view?.server;
+  if (server?.kind === "primary") await holdGuard(agent);
+  else if (server?.kind === "standby" && server.streaming) {
+    await releaseGuard(agent);
+  }
 }
 
 /**

@@ -38,6 +38,7 @@ import { createReportsPart, type WithReports } from "./report.ts";
 import { createFilesPart, type WithFiles } from "./server_files.ts";
 import { loadServerFiles } from "./server_files_store.ts";
 import { createUpstreamPart, type WithUpstream } from "./upstream_activity.ts";
+import { createWalSupplyPart, type WithWalSupply } from "./wal_supply.ts";
 
 /**
  * The agent's in-memory state. Each part has one owner: the file that declares its `With…` interface. Only the owner
@@ -68,7 +69,8 @@ export type AgentState =
   & WithReplay
   & WithReports
   & WithSince
-  & WithUpstream;
+  & WithUpstream
+  & WithWalSupply;
 
 /** Creates the agent's state from the files that an earlier agent has left. */
 export async function loadAgentState(
@@ -108,5 +110,6 @@ export async function loadAgentState(
     logicalSlots: createLogicalSlotsPart(nowMs),
     maintenance: createMaintenancePart(nowMs),
     memberTask: createMemberTaskPart(),
+    walSupply: createWalSupplyPart(nowMs),
   };
 }

@@ -1,11 +1,14 @@
+import { formatLsn } from "../../base/mod.ts";
 import {
   type CommandResult,
   type Epoch,
+  grantOf,
   newestRule,
   type Timeline,
 } from "../cluster/mod.ts";
+import { UNGRANTED } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { commitBarrier } from "./primary_steps.ts";
+import { commitBarrier, recordDataEpoch } from "./primary_steps.ts";
 import { recordRendered, updateServerFiles } from "./server_files.ts";
 
 /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
@@ -31,7 +34,7 @@ export async function announceFounding(
         value,
       ]),
     ),
-    maximumLagBytes: agent.options.maximumLagBytes,
+    cluster: agent.options.cluster,
     hba: agent.options.hba,
     timeline: await instance.newestTimeline() + 1,
     isAdopted: agent.durable.saved.adopted === data.systemId,
@@ -53,6 +56,14 @@ export async function announcePromotion(
   const history = await instance.history(timeline);
   if (!history || incarnation === null) {
     throw new Error(`There is no history of timeline ${timeline}`);
+  }
+  if (history.switchLsn < (grantOf(ports.state(), epoch)?.startLsn ?? 0)) {
+    await recordDataEpoch(agent, UNGRANTED);
+    throw new Error(
+      `Recovery ended at ${
+        formatLsn(history.switchLsn)
+      }, before the position that won the epoch: check this node's disk`,
+    );
   }
   const result = await ports.propose({
     type: "promoted",

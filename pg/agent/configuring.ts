@@ -1,8 +1,9 @@
 import { messageOf } from "../../base/mod.ts";
 import { type ConfigVersion, newestConfig } from "../cluster/mod.ts";
 import type { WithJobs } from "./job_runner.ts";
-import { isServerUp } from "./latest_view.ts";
+import { isServerAnswering, isServerUp } from "./latest_view.ts";
 import { type ProvenConfig, saveProvenConfig } from "./proven_config_store.ts";
+import { updateServerFiles, type WithFiles } from "./server_files.ts";
 
 /** How long a question about the configuration may take. */
 const QUERY_TIMEOUT_MS = 2000;
@@ -11,7 +12,7 @@ const QUERY_TIMEOUT_MS = 2000;
 const STATUS_INTERVAL_MS = 1000;
 
 /** How far the local PostgreSQL has applied the cluster's parameters. */
-export interface WithConfig extends WithJobs {
+export interface WithConfig extends WithFiles, WithJobs {
   readonly config: {
     /** The version last written for the server; 0 for this node's own file. */
     version: number;
@@ -52,6 +53,7 @@ export async function reconcileConfig(agent: WithConfig): Promise<void> {
   const newest = newestConfig(agent.options.ports.state());
   if (!newest || agent.jobs.running !== null) return;
   if (agent.observed.view?.data.kind !== "present") return;
+  if (isServerUp(agent) && !isServerAnswering(agent)) return;
   if (newest.version !== agent.config.version) {
     await applyVersion(agent, newest);
   }
@@ -69,7 +71,11 @@ async function applyVersion(
   agent.config.fault = null;
   agent.config.isStatusStale = true;
   agent.config.queriedAtMs = -Infinity;
-  if (!isServerUp(agent) || !changed) return;
+  if (!isServerUp(agent)) return;
+  // Some owned settings follow from the configuration.
+  const isRendered = agent.files.password !== null &&
+    await updateServerFiles(agent, {});
+  if (!changed && !isRendered) return;
   await instance.reload();
   log("info", `Configuration ${newest.version} is in force`);
 }
@@ -77,7 +83,8 @@ async function applyVersion(
 function isStatusDue(agent: WithConfig): boolean {
   const { isStatusStale, pendingPrimary, queriedAtMs } = agent.config;
   const sinceMs = agent.options.clock.nowMs() - queriedAtMs;
-  return isServerUp(agent) && (isStatusStale || pendingPrimary.length > 0) &&
+  return isServerAnswering(agent) &&
+    (isStatusStale || pendingPrimary.length > 0) &&
     sinceMs >= STATUS_INTERVAL_MS;
 }
 

@@ -34,7 +34,7 @@ export function trackDurations(
   nowMs: number,
 ): Pick<LocalView, "phaseMs" | "ruleMs" | "stillMs"> {
   const name = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;
-  const replayLsn = server.kind === "standby" ? server.replayLsn : 0;
+  const replayLsn = "replayLsn" in server ? server.replayLsn : 0;
   const progress = `${name} ${server.kind} ${replayLsn}`;
   since.phase = noteValue(since.phase, name, nowMs);
   since.rule = noteValue(since.rule, lastRule, nowMs);

@@ -28,15 +28,16 @@ import {
   catchUpFromSource,
   closeServer,
   cutUpstream,
-  finishReplay,
   followUpstream,
   openServer,
   pledge,
   recoverFrom,
   setForeignDataAside,
   startClosedStandby,
+  unblockReplay,
 } from "./standby_steps.ts";
 import { stopServer } from "./stop_server.ts";
+import { fetchWal } from "./wal_supply.ts";
 
 /**
  * Executes one step. An exception means that the step failed: the agent observes again, then retries or plans another
@@ -50,6 +51,7 @@ export async function executeStep(
     case "idle":
     case "await_leave":
     case "await_checkpoint":
+    case "keep":
       return;
     case "pledge":
       return await pledge(agent, step.epoch);
@@ -91,7 +93,8 @@ type EpochStep = Extract<
       | "set_rule"
       | "set_slots"
       | "set_logins"
-      | "finish_replay"
+      | "unblock_replay"
+      | "fetch_wal"
       | "own"
       | "promote"
       | "announce_promotion"
@@ -115,8 +118,10 @@ async function executeEpochStep(
       return await applySlots(agent, step.wanted);
     case "set_logins":
       return await setLogins(agent, step);
-    case "finish_replay":
-      return await finishReplay(agent);
+    case "unblock_replay":
+      return await unblockReplay(agent);
+    case "fetch_wal":
+      return await fetchWal(agent, step);
     case "own":
       return await recordDataEpoch(agent, step.epoch);
     case "promote":

@@ -9,12 +9,14 @@ export interface WithFailures extends AgentContext {
     message: string;
     /** The number of failed starts. A port in use does not count. */
     failedStarts: number;
+    /** The last alarm that was logged. */
+    alarm: string;
   };
 }
 
 /** Creates `agent.failures`. */
 export function createFailuresPart(): WithFailures["failures"] {
-  return { count: 0, message: "", failedStarts: 0 };
+  return { count: 0, message: "", failedStarts: 0, alarm: "" };
 }
 
 /** Counts a failure. A repeated error is logged once. */
@@ -34,9 +36,10 @@ export function clearFailures({ failures }: WithFailures): void {
   failures.count = 0;
 }
 
-/** Resets the count after a successful job. The last error stays, so it is not logged again. */
+/** Resets the counts after a successful job, which has changed the data. The last error stays, so it is not logged again. */
 export function resetFailureCount({ failures }: WithFailures): void {
   failures.count = 0;
+  failures.failedStarts = 0;
 }
 
 /** Counts a failed start of PostgreSQL, or resets that count. */
@@ -45,4 +48,13 @@ export function recordStart(
   outcome: "ok" | "failed",
 ): void {
   failures.failedStarts = outcome === "ok" ? 0 : failures.failedStarts + 1;
+}
+
+/** Logs an error that lasts until an operator acts, unless it was the last such one. */
+export function logOnce(
+  { failures, options }: WithFailures,
+  alarm: string,
+): void {
+  if (alarm !== failures.alarm) options.log("error", alarm);
+  failures.alarm = alarm;
 }

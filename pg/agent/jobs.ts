@@ -1,6 +1,6 @@
 import { randomIdentity } from "../../base/mod.ts";
-import type { Epoch, MemberId } from "../cluster/mod.ts";
-import type { AgentStep } from "../policy/mod.ts";
+import { type Epoch, type MemberId, slotName } from "../cluster/mod.ts";
+import type { AgentStep, DivergedWal } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { updateDurableState } from "./durable_state_store.ts";
 import {
@@ -12,6 +12,7 @@ import {
 } from "./job_runner.ts";
 import { loginOf } from "./password_file.ts";
 import { forgetServer } from "./stop_server.ts";
+import { restoreSegment } from "./wal_supply.ts";
 
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
@@ -83,6 +84,7 @@ export function beginClone(
       source: address,
       ...loginOf(agent),
       systemId: state.systemId,
+      slotName: slotName(agent.options.id),
       keepOld: true,
       // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () =>
@@ -132,18 +134,19 @@ export function beginRewind(
   agent: AgentState,
   step: Extract<AgentStep, { kind: "rewind" }>,
 ): void {
-  const { epoch, source, sinceLsn } = step;
+  const { epoch, source, lost } = step;
   startJob(agent, { kind: "rewind", epoch }, async (signal) => {
     const { instance, log } = agent.options;
     const address = addressOf(agent, source);
     log("info", `Rewinding to node ${source}`);
     await instance.stop("fast");
     forgetServer(agent);
-    await reportDiscardedWal(agent, epoch, { sinceLsn, from: step.from });
+    await reportDiscardedWal(agent, epoch, lost);
     const result = await instance.rewind({
       ...loginOf(agent),
       source: address,
       timeoutMs: REWIND_TIMEOUT_MS,
+      restoreWal: (lsn) => restoreSegment(agent, epoch, lsn),
       signal,
     });
     if (result.kind === "failed") {
@@ -171,20 +174,27 @@ function addressOf(
 async function reportDiscardedWal(
   agent: AgentState,
   epoch: Epoch,
-  lost: { sinceLsn: number; from: Epoch },
+  { sinceLsn, mayBeAcknowledged }: DivergedWal,
 ): Promise<void> {
   const { instance, ports, id, log } = agent.options;
-  const grant = ports.state().grants.find((one) => one.epoch === lost.from);
-  if (!grant) return;
-  const given = await instance.countDiscardedWal(grant.timeline, lost.sinceLsn);
-  if (given?.bytes === 0) return;
-  const { bytes, commits } = given ?? { bytes: null, commits: null };
-  log(
-    "warning",
-    given
-      ? "Discarding WAL that the new primary does not have"
-      : "Discarding WAL that the new primary does not have; how much could not be counted",
-    { bytes, commits },
-  );
-  await ports.propose({ type: "gave_up", id, epoch, bytes, commits });
+  const count = await instance.countDiscardedWal(sinceLsn) ??
+    { bytes: null, commits: null };
+  if (mayBeAcknowledged && count.commits !== 0) {
+    log(
+      "warning",
+      "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
+      { ...count },
+    );
+  } else {
+    log("info", "Discarding WAL whose commits were never acknowledged", {
+      ...count,
+    });
+  }
+  await ports.propose({
+    type: "gave_up",
+    id,
+    epoch,
+    ...count,
+    mayBeAcknowledged,
+  });
 }

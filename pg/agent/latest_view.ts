@@ -61,7 +61,15 @@ export function expireView({ observed }: WithObserved): void {
   observed.atMs = -Infinity;
 }
 
-/** Whether PostgreSQL accepted queries at the latest observation. */
+/** Whether PostgreSQL accepted sessions at the latest observation. */
 export function isServerUp({ observed: { view } }: WithObserved): boolean {
   return view?.server.kind === "primary" || view?.server.kind === "standby";
+}
+
+/** Whether PostgreSQL answered the query of the latest observation (R37). */
+export function isServerAnswering(
+  { observed: { view } }: WithObserved,
+): boolean {
+  return view !== null && "unanswered" in view.server &&
+    view.server.unanswered === null;
 }

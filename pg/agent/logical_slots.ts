@@ -11,7 +11,11 @@ import {
   unsettledSlots,
   wantedSlotSettings,
 } from "../policy/mod.ts";
-import { expireView, isServerUp, OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
+import {
+  expireView,
+  isServerAnswering,
+  OBSERVE_TIMEOUT_MS,
+} from "./latest_view.ts";
 import type { WithPostgres } from "./observe_postgres.ts";
 import { updateServerFiles } from "./server_files.ts";
 import { noteValue, type Since } from "./since.ts";
@@ -51,7 +55,7 @@ export async function reconcileLogicalSlots(
   agent: WithLogicalSlots,
   view: LocalView,
 ): Promise<void> {
-  if (!isServerUp(agent)) return;
+  if (!isServerAnswering(agent)) return;
   const { logicalSlots, options: { ports, log } } = agent;
   const state = ports.state();
   const facts: SlotFacts = {

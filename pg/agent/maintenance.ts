@@ -48,7 +48,8 @@ export async function restartWithPrimaryLimits(
   agent: WithMaintenance,
 ): Promise<void> {
   const { observed: { view }, options } = agent;
-  if (view?.server.kind !== "standby" || !takePausedReplayCheck(agent)) return;
+  if (view?.server.kind !== "standby" || view.server.unanswered) return;
+  if (!takePausedReplayCheck(agent)) return;
   const short = await options.instance.settingsBelowPrimary({
     timeoutMs: SHORTAGE_TIMEOUT_MS,
   });

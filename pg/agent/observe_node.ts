@@ -1,8 +1,10 @@
 import { messageOf } from "../../base/mod.ts";
 import {
   type ClusterState,
+  countsForQuorum,
   currentPrimary,
   type MemberId,
+  newestRule,
 } from "../cluster/mod.ts";
 import type { DataState } from "../instance/mod.ts";
 import {
@@ -18,9 +20,9 @@ import { trackDurations, trackLostMs } from "./durations.ts";
 import { queueObservation, recordView } from "./latest_view.ts";
 import { noteKnownLeader, requestContact } from "./leader_contact.ts";
 import { observePostgres } from "./observe_postgres.ts";
-import { noteProbeAcknowledged } from "./probing.ts";
 import { describeHbaFault, whyLoginsFail } from "./reconcile_hba.ts";
 import { broadcastReport } from "./report.ts";
+import { mayFetchWal } from "./wal_supply.ts";
 
 /**
  * Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order.
@@ -46,10 +48,11 @@ async function observeOnce(agent: AgentState): Promise<LocalView> {
   const view = viewOf(agent, state, data, server);
   recordView(agent, view, agent.options.clock.nowMs());
   if (agent.contact.isConfirmed) {
-    const { oldestWal, version, logical } = agent.postgres;
+    const { oldestWal, version, logical, unsafeSubscriptions } = agent.postgres;
     broadcastReport(agent, state, view, {
       oldestLsn: oldestWal.lsn,
       version,
+      unsafeSubscriptions: server.kind === "primary" ? unsafeSubscriptions : [],
       logicalSlots: usableSlotNames(logical.failoverSlots),
       freeBytes: agent.probe.freeBytes,
     });
@@ -86,7 +89,6 @@ function viewOf(
     hba === "closing";
   if (needsRoundTrip) requestContact(agent, nowMs);
   else noteKnownLeader(agent, nowMs);
-  noteProbeAcknowledged(agent, state, server);
   const view: LocalView = {
     id: options.id,
     saved: agent.durable.saved,
@@ -107,6 +109,12 @@ function viewOf(
     canRewind: options.canRewind,
     source: sourceOf(agent, state),
     rewindFailed: agent.jobs.rewindFailed,
+    upstreamOldestLsn: options.ports.oldestLogOf(
+      agent.durable.saved.upstream?.id ?? 0,
+    ),
+    mayFetchWal: mayFetchWal(agent),
+    areCommitsWaiting: areCommitsWaiting(agent, state),
+    isShutDownByHand: agent.postgres.isShutDownByHand,
     failedStarts: agent.failures.failedStarts,
     failures: agent.failures.count,
     failure: agent.failures.message,
@@ -144,6 +152,22 @@ function sourceOf(
   return primary === null || !("epoch" in phase)
     ? "unheard"
     : ports.sourceOf(primary.id, phase.epoch);
+}
+
+/** Whether commits wait, and this member could confirm them. */
+function areCommitsWaiting(
+  { options: { id, ports } }: AgentState,
+  state: ClusterState,
+): boolean {
+  const rule = newestRule(state);
+  const own = state.members.get(id);
+  if (!rule || !own || !countsForQuorum({ ...own, counted: true })) {
+    return false;
+  }
+  const streaming = rule.standbys.filter((copy) =>
+    copy.id !== id && ports.isStreaming(copy.id, rule.epoch)
+  );
+  return streaming.length < rule.required;
 }
 
 function cascadeOf(

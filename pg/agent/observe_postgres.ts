@@ -1,12 +1,17 @@
 import {
   copyOfName,
+  currentPrimary,
   isSlotName,
   type Lsn,
   type MemberId,
+  newestGrant,
+  stallTimeoutMs,
 } from "../cluster/mod.ts";
 import {
   InstanceError,
   isHotStandbyOffError,
+  type OutsideView,
+  type Postmaster,
   type ServerObservation,
   type SlotObservation,
 } from "../instance/mod.ts";
@@ -14,17 +19,21 @@ import type {
   Logins,
   PrimaryServer,
   ServerView,
-  StandbyView,
+  WalEnd,
 } from "../policy/mod.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import type { WithLowering } from "./lower_limits.ts";
-import { observeStandby, type WithReplay } from "./observe_standby.ts";
+import {
+  observeStandby,
+  observeStandbyFromOutside,
+  readWalEnd,
+  type WithReplay,
+} from "./observe_standby.ts";
 import { watchPostmasterExit, type WithPostmaster } from "./orphans.ts";
-import { STARVED_SERVER_MS, type WithProbe } from "./probing.ts";
+import { noteProbeAcknowledged, type WithProbe } from "./probing.ts";
 import { recordDrift } from "./server_files.ts";
+import { noteValue, type Since } from "./since.ts";
 
-/** How long PostgreSQL may be unresponsive before it counts as hung. */
-const HUNG_MS = 1500;
 /** The interval between checks for the oldest local WAL. */
 const OLDEST_WAL_INTERVAL_MS = 2000;
 const UNKNOWN_OLDEST_WAL = { lsn: null, checkedAtMs: -Infinity };
@@ -44,8 +53,11 @@ export interface WithPostgres
     /** The replication roles that may log in, and those that are connected. */
     logins: Logins;
     hungSinceMs: number | null;
-    /** Since when each member has not streamed from this primary. */
-    readonly absentSinceMs: Map<MemberId, number>;
+    /** Since when each member has not streamed from this primary, or has not moved although it is behind. */
+    readonly waits: Map<MemberId, Since<Lsn | null>>;
+    unsafeSubscriptions: ServerObservation["unsafeSubscriptions"];
+    /** Whether somebody else has shut down the primary. */
+    isShutDownByHand: boolean;
     /** The oldest LSN of contiguous local WAL. */
     oldestWal: { readonly lsn: Lsn | null; readonly checkedAtMs: number };
     /** When the server last read its configuration files, by its own clock. */
@@ -63,75 +75,182 @@ export function createPostgresPart(): WithPostgres["postgres"] {
     logical: NO_LOGICAL_SLOTS,
     logins: { roles: new Map(), users: [] },
     hungSinceMs: null,
-    absentSinceMs: new Map(),
+    waits: new Map(),
+    unsafeSubscriptions: [],
+    isShutDownByHand: false,
     oldestWal: UNKNOWN_OLDEST_WAL,
     loadedAt: "",
     version: null,
   };
 }
 
-/** Queries the local PostgreSQL and classifies its state. */
+/** Classifies the local PostgreSQL: by a query if it answers one, and else by its files and processes (R37). */
 export async function observePostgres(
   agent: WithPostgres,
 ): Promise<ServerView> {
-  const { instance, clock } = agent.options;
+  const { instance } = agent.options;
   const { postgres } = agent;
   const postmaster = await instance.postmaster();
   if (!postmaster) {
     postgres.hungSinceMs = null;
-    return { kind: await instance.isOccupied() ? "leftovers" : "stopped" };
+    if (await instance.isOccupied()) return { kind: "leftovers" };
+    await noteShutdown(agent);
+    return { kind: "stopped", ...await endOfIdleServer(agent, 0) };
   }
+  // A refused connection would only fill the log of a server that is in recovery.
+  if (
+    agent.observed.view?.server.kind === "starting" && !postmaster.isForeign
+  ) {
+    const outside = await instance.viewFromOutside(postmaster.pid);
+    if (outside?.state === "starting" && outside.replaying) {
+      return await startingServer(agent, postmaster.pid, outside);
+    }
+  }
+  let seen: ServerObservation;
   try {
-    const seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
-    postgres.hungSinceMs = null;
-    watchPostmasterExit(agent, postmaster.pid);
-    noteLoaded(agent, seen);
-    postgres.version = seen.version;
-    agent.postgres.slots = seen.slots.filter(isSlotName).toSorted();
-    agent.postgres.idleSlots = seen.idleSlots;
-    agent.postgres.logical = seen;
-    agent.postgres.logins = {
-      roles: seen.replicationRoles,
-      users: seen.replicationUsers,
-    };
-    const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
-    recordDrift(agent, seen.drift, lsn);
-    await noteOldestWal(agent, lsn);
-    return seen.inRecovery
-      ? await observeStandby(agent, seen)
-      : primaryOf(agent, seen);
+    seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
   } catch (error) {
-    const nowMs = clock.nowMs();
-    if (error instanceof InstanceError && error.code === "timeout") {
-      // Extend the limit by the agent's recent lateness.
-      postgres.hungSinceMs ??= nowMs - OBSERVE_TIMEOUT_MS +
-        agent.reports.lateness.worstMs;
-      const silentMs = nowMs - postgres.hungSinceMs;
-      const detail = `PostgreSQL has not answered for ${
-        Math.round(silentMs)
-      } ms`;
-      const limitMs = await instance.isStarved() ? STARVED_SERVER_MS : HUNG_MS;
-      if (silentMs >= limitMs) return { kind: "hung", detail, silentMs };
-      // A restarted agent has no observation to keep, and "starting" would end a healthy primary's epoch.
-      if (agent.observed.view === null) return await observePostgres(agent);
-      return keepLast(agent);
-    }
-    if (postmaster.isForeign) {
-      // The server is a closed standby, useless until pgraft restarts it (R25).
-      const detail =
-        "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect";
-      return { kind: "hung", detail };
-    }
-    if (isHotStandbyOffError(error) && !agent.lowering.isRunning) {
-      const detail =
-        "A promotion was interrupted, and PostgreSQL accepts no connections";
-      return { kind: "hung", detail };
-    }
-    if (agent.probe.failing?.reason === "postmaster_hung") {
-      return { kind: "hung", detail: agent.probe.failing.detail };
-    }
+    return await observeUnanswering(agent, postmaster, error);
+  }
+  postgres.hungSinceMs = null;
+  postgres.isShutDownByHand = false;
+  watchPostmasterExit(agent, postmaster.pid);
+  noteLoaded(agent, seen);
+  postgres.version = seen.version;
+  postgres.slots = seen.slots.filter(isSlotName).toSorted();
+  postgres.idleSlots = seen.idleSlots;
+  postgres.logical = seen;
+  postgres.unsafeSubscriptions = seen.unsafeSubscriptions;
+  postgres.logins = {
+    roles: seen.replicationRoles,
+    users: seen.replicationUsers,
+  };
+  const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
+  recordDrift(agent, seen.drift, lsn);
+  await noteOldestWal(agent, lsn);
+  return seen.inRecovery
+    ? await observeStandby(agent, postmaster.pid, seen)
+    : primaryOf(agent, seen);
+}
+
+/** SQLSTATE cannot_connect_now: the server starts, stops or has crashed. */
+const CANNOT_CONNECT_NOW = "57P03";
+
+async function observeUnanswering(
+  agent: WithPostgres,
+  { pid, isForeign }: Postmaster,
+  error: unknown,
+): Promise<ServerView> {
+  const { postgres, options: { instance, clock, ports } } = agent;
+  if (isForeign) {
+    // The server is a closed standby, useless until pgraft restarts it (R25).
+    const detail =
+      "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect";
+    return { kind: "hung", detail };
+  }
+  if (isHotStandbyOffError(error) && !agent.lowering.isRunning) {
+    const detail =
+      "A promotion was interrupted, and PostgreSQL accepts no connections";
+    return { kind: "hung", detail };
+  }
+  if (!(error instanceof InstanceError)) throw error;
+  const outside = await instance.viewFromOutside(pid);
+  if (outside?.state === "starting") {
+    return await startingServer(agent, pid, outside);
+  }
+  if (outside?.state === "stopping" && isOpenPrimary(agent)) {
+    postgres.isShutDownByHand = true;
+  }
+  // The queue of a frozen postmaster fills up, and then connections fail too.
+  const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
+    error.code === "no_connection" && agent.probe.failing === null;
+  if (!outside || outside.state === "stopping" || isRefused) {
     return { kind: "starting" };
   }
+  watchPostmasterExit(agent, pid);
+  if (outside.state === "primary") {
+    return await blindPrimary(agent, error.message);
+  }
+  const nowMs = clock.nowMs();
+  postgres.hungSinceMs = error.code === "timeout"
+    ? postgres.hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS
+    : null;
+  const silentMs = Math.round(nowMs - (postgres.hungSinceMs ?? nowMs));
+  // While a primary is open, a standby's crash recovery would cost more than waiting (R9).
+  const state = ports.state();
+  const limitMs = (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state);
+  return silentMs < limitMs
+    ? await observeStandbyFromOutside(agent, pid, outside, error.message)
+    : {
+      kind: "hung",
+      detail: `PostgreSQL has not answered for ${silentMs} ms`,
+    };
+}
+
+function isOpenPrimary({ observed: { view }, files }: WithPostgres): boolean {
+  return view?.server.kind === "primary" && files.rendered.hba === "open";
+}
+
+/** A quick shutdown may begin and end between two observations. */
+async function noteShutdown(agent: WithPostgres): Promise<void> {
+  if (!isOpenPrimary(agent)) return;
+  const data = await agent.options.instance.inspect();
+  agent.postgres.isShutDownByHand = data.kind === "present" &&
+    data.controlState === "shut down";
+}
+
+async function startingServer(
+  agent: WithPostgres,
+  postmaster: number,
+  { replaying, receiver }: OutsideView,
+): Promise<ServerView> {
+  return {
+    kind: "starting",
+    receiver: receiver !== null,
+    ...replaying && { replayLsn: replaying.startLsn },
+    ...await endOfIdleServer(agent, postmaster),
+  };
+}
+
+/** The end of WAL of a server that is stopped or starts, where a decision may need it. */
+async function endOfIdleServer(
+  agent: WithPostgres,
+  postmaster: number,
+): Promise<{ readonly end?: WalEnd }> {
+  const { durable: { saved }, jobs, observed: { view }, options } = agent;
+  const state = options.ports.state();
+  // The report of a primary's death must not wait for this.
+  const hasJustFailed = currentPrimary(state)?.id === options.id &&
+    newestGrant(state)?.promoted;
+  const isWanted = jobs.running === null && saved.incarnation !== null &&
+    view?.data.kind === "present" && !hasJustFailed;
+  const end = isWanted ? await readWalEnd(agent, postmaster, null) : null;
+  return end ? { end } : {};
+}
+
+/** A primary that answers no query is alive until its write probe says otherwise (R9). */
+async function blindPrimary(
+  agent: WithPostgres,
+  unanswered: string,
+): Promise<PrimaryServer> {
+  const { observed: { view }, probe, options: { instance } } = agent;
+  const last = view?.server.kind === "primary" ? view.server : {
+    flushLsn: 0,
+    timeline: await instance.newestTimeline(),
+    sessions: 0,
+    standbys: [],
+    absent: [],
+    syncWaiters: 0,
+    confirmedLsn: 0,
+  };
+  const sessions = agent.files.rendered.hba === "closed" ? 0 : last.sessions;
+  return {
+    ...last,
+    kind: "primary",
+    sessions,
+    unanswered,
+    failing: probe.failing,
+  };
 }
 
 /** The oldest LSN only grows, so a cached value never causes a needless clone. */
@@ -156,49 +275,56 @@ function noteLoaded(
   options.ports.configurationLoaded();
 }
 
-/** After a single timeout, keeps the previous observation if it is still valid. */
-function keepLast(
-  { observed: { view }, durable: { saved } }: WithPostgres,
-): ServerView {
-  return view?.saved === saved ? view.server : { kind: "starting" };
-}
-
 function primaryOf(
   agent: WithPostgres,
   seen: ServerObservation,
 ): PrimaryServer {
   const { postgres, options, durable: { saved } } = agent;
   const nowMs = options.clock.nowMs();
-  const standbys: StandbyView[] = [];
-  for (const { name, state, flushLsn } of seen.replication) {
+  const flushLsn = seen.flushLsn ?? 0;
+  const connected = seen.replication.flatMap(({ name, state, flushLsn }) => {
     const named = copyOfName(name);
-    if (named?.epoch !== saved.epoch) continue;
-    standbys.push({
-      copy: named.copy,
-      streaming: state === "streaming",
-      flushLsn: flushLsn ?? 0,
-    });
-  }
+    return named?.epoch === saved.epoch
+      ? [{
+        copy: named.copy,
+        streaming: state === "streaming",
+        flushLsn: flushLsn ?? 0,
+      }]
+      : [];
+  });
   const absent: { id: number; ms: number }[] = [];
   for (const id of options.ports.state().members.keys()) {
-    const isThere = id === options.id ||
-      standbys.some(({ copy, streaming }) => copy.id === id && streaming);
-    if (isThere) {
-      postgres.absentSinceMs.delete(id);
+    const own = connected.find((one) => one.copy.id === id && one.streaming);
+    if (id === options.id || own && own.flushLsn >= flushLsn) {
+      postgres.waits.delete(id);
       continue;
     }
-    const sinceMs = postgres.absentSinceMs.get(id) ?? nowMs;
-    postgres.absentSinceMs.set(id, sinceMs);
-    absent.push({ id, ms: nowMs - sinceMs });
+    // A machine that has lost power keeps its walsender until that times out (R6).
+    const at = own?.flushLsn ?? null;
+    const wait = noteValue(
+      postgres.waits.get(id) ?? { value: at, sinceMs: nowMs },
+      at,
+      nowMs,
+    );
+    postgres.waits.set(id, wait);
+    const ms = nowMs - wait.sinceMs;
+    if (!own || ms >= options.electionTimeoutMs) absent.push({ id, ms });
   }
+  const standbys = connected.map((one) =>
+    absent.some(({ id }) => id === one.copy.id)
+      ? { ...one, streaming: false }
+      : one
+  );
   return {
     kind: "primary",
-    flushLsn: seen.flushLsn ?? 0,
+    flushLsn,
     timeline: seen.timeline,
     sessions: seen.sessions,
     standbys,
     absent,
     syncWaiters: seen.syncWaiters,
+    confirmedLsn: noteProbeAcknowledged(agent, standbys),
+    unanswered: null,
     failing: agent.probe.failing,
   };
 }
@@ -222,5 +348,7 @@ export function forgetPostgres({ postgres }: WithPostgres): void {
   postgres.slots = [];
   postgres.logical = NO_LOGICAL_SLOTS;
   postgres.hungSinceMs = null;
+  postgres.isShutDownByHand = false;
+  postgres.waits.clear();
   postgres.oldestWal = UNKNOWN_OLDEST_WAL;
 }

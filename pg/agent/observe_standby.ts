@@ -1,30 +1,21 @@
-import {
-  formatLsn,
-  type PortState,
-  probePort,
-  readProcessStat,
-  sendSignal,
-} from "../../base/mod.ts";
+import { type PortState, probePort, sendSignal } from "../../base/mod.ts";
 import type { Lsn } from "../cluster/mod.ts";
-import type { ServerObservation } from "../instance/mod.ts";
-import type { LocalView, StandbyServer } from "../policy/mod.ts";
+import type { OutsideView, ServerObservation } from "../instance/mod.ts";
+import type { LocalView, StandbyServer, WalEnd } from "../policy/mod.ts";
 import type { WithDurable } from "./durable_state_store.ts";
-import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
-import {
-  NO_REPLAY_PROGRESS,
-  type ReplayProgress,
-  trackReplay,
-} from "./replay_progress.ts";
+import { OBSERVE_TIMEOUT_MS, type WithObserved } from "./latest_view.ts";
+import type { WithFiles } from "./server_files.ts";
 import { noteValue, type Since } from "./since.ts";
 import {
   probeUpstreamPort,
+  recordReplaying,
   recordUpstreamActivity,
   recordUpstreamPort,
+  unreachedMs,
+  type UpstreamActivity,
   type WithUpstream,
 } from "./upstream_activity.ts";
 
-/** How long streaming may be down before the agent checks whether it can resume. */
-const BROKEN_AFTER_MS = 300;
 /** How long replay may be paused before the agent checks for insufficient settings. */
 const PAUSED_MS = 1000;
 /** How long after a grant a standby is urged to stream. */
@@ -32,89 +23,178 @@ const HURRY_MS = 1000;
 const NOT_PAUSED: Since<boolean> = { value: false, sinceMs: 0 };
 
 /** A standby's replay at the last observation (R13). */
-export interface WithReplay extends WithDurable, WithUpstream {
+export interface WithReplay
+  extends WithObserved, WithDurable, WithFiles, WithUpstream {
   readonly replay: {
-    progress: ReplayProgress;
     paused: Since<boolean>;
     /** The startup process, if it waited for WAL. */
     waitingPid: number | null;
-    /** The cached timeline of the WAL segment that holds `endLsn`. */
-    timeline: { readonly endLsn: Lsn; readonly timeline: number };
+    /** The last replay position that a query returned; null before the first. */
+    lsn: Lsn | null;
+    /** Whether the search for the end of WAL has more to read. */
+    isReading: boolean;
+    /** The postmaster that this agent has asked to promote. */
+    promotingPid: number | null;
   };
 }
 
 /** Creates `agent.replay`. */
 export function createReplayPart(): WithReplay["replay"] {
   return {
-    progress: NO_REPLAY_PROGRESS,
     paused: NOT_PAUSED,
     waitingPid: null,
-    timeline: { endLsn: -1, timeline: 0 },
+    lsn: null,
+    isReading: false,
+    promotingPid: null,
   };
 }
 
-/** Builds the view of a standby, and tracks its replay and its upstream. */
-export async function observeStandby(
+/** What is seen of a standby, with a query or without. */
+interface StandbySigns extends
+  Pick<
+    StandbyServer,
+    | "receiver"
+    | "streaming"
+    | "isReplayBlocked"
+    | "sessions"
+    | "unanswered"
+    | "replayLsn"
+    | "timeline"
+  > {
+  readonly activity: UpstreamActivity | null;
+  readonly receiveLsn: Lsn;
+  /** Replay counts as done if the WAL ends here or before. */
+  readonly doneLsn: Lsn;
+}
+
+/** Builds the view of a standby from its answer. */
+export function observeStandby(
   agent: WithReplay,
+  postmaster: number,
   seen: ServerObservation,
 ): Promise<StandbyServer> {
-  const { replay, durable: { saved }, options } = agent;
-  const nowMs = options.clock.nowMs();
+  const { replay, options: { clock } } = agent;
+  const { receiver, isReplayBlocked, sessions } = seen;
   const receiveLsn = seen.receiveLsn ?? 0;
   const replayLsn = seen.replayLsn ?? 0;
-  // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
-  const sign = seen.receiver?.status === "connecting"
-    ? null
-    : seen.receiver && {
-      messageId: `${seen.receiver.lastMessageAt} ${receiveLsn}`,
-      agoMs: seen.receiver.heardAgoMs ?? 0,
-    };
-  recordUpstreamActivity(agent.upstream, sign, nowMs);
-  const streaming = seen.receiver?.status === "streaming";
-  replay.progress = trackReplay(
-    replay.progress,
-    seen,
-    nowMs,
-    () => readProcessStat(seen.startupPid ?? 0)?.state === "S",
-  );
-  replay.paused = noteValue(replay.paused, seen.replayPaused, nowMs);
+  const streaming = receiver?.status === "streaming";
+  replay.paused = noteValue(replay.paused, seen.replayPaused, clock.nowMs());
   replay.waitingPid = seen.startupWaits ? seen.startupPid : null;
-  const endLsn = Math.max(receiveLsn, replayLsn);
-  return {
-    kind: "standby",
-    endLsn,
-    replayLsn,
-    replayDone: replay.progress.isDone,
-    receiver: seen.receiver !== null ||
+  replay.lsn = seen.replayLsn;
+  return standbyOf(agent, postmaster, {
+    // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
+    activity: receiver && receiver.status !== "connecting"
+      ? {
+        messageId: `${receiver.lastMessageAt} ${receiveLsn}`,
+        agoMs: receiver.heardAgoMs ?? 0,
+      }
+      : null,
+    receiver: receiver !== null ||
       (seen.settings.get("primary_conninfo") ?? "") !== "",
     streaming,
-    silentMs: nowMs - agent.upstream.messageAtMs,
-    refused: saved.upstream !== null &&
-      recordUpstreamPort(
-        agent.upstream,
-        streaming ? "listening" : await probeUpstream(agent),
-      ),
-    timeline: await timelineOf(agent, seen),
-    sessions: seen.sessions,
-    broken: streaming ? null : brokenStream(agent, endLsn, nowMs),
-  };
+    receiveLsn,
+    replayLsn,
+    doneLsn: replayLsn,
+    timeline: streaming ? receiver.receivedTli : seen.timeline,
+    isReplayBlocked,
+    sessions,
+    unanswered: null,
+  });
 }
 
 /**
- * The timeline at the end of WAL, from the segment files. A standby may report an outdated timeline, which would hide
- * an ungranted promotion (R33).
+ * Builds the view of a standby that answers no query (R37). Replay is known only to the segment. That is enough,
+ * because a promotion replays the rest.
  */
-async function timelineOf(
-  { replay, options }: WithReplay,
-  { receiver, receiveLsn, replayLsn, timeline }: ServerObservation,
-): Promise<number> {
-  if (receiver?.status === "streaming") return receiver.receivedTli;
-  const endLsn = Math.max(receiveLsn ?? 0, replayLsn ?? 0);
-  if (replay.timeline.endLsn !== endLsn) {
-    const found = await options.instance.timelineAt(endLsn);
-    replay.timeline = { endLsn, timeline: found ?? timeline };
+export async function observeStandbyFromOutside(
+  agent: WithReplay,
+  postmaster: number,
+  { receiver, replaying, isReplayBlocked, timeline }: OutsideView,
+  unanswered: string,
+): Promise<StandbyServer> {
+  const { replay, files, options: { instance } } = agent;
+  const flushLsn = receiver?.flushLsn ?? null;
+  return await standbyOf(agent, postmaster, {
+    activity: flushLsn === null ? null : { messageId: `${flushLsn}`, agoMs: 0 },
+    receiver: receiver !== null || files.written.upstream !== null,
+    streaming: flushLsn !== null,
+    receiveLsn: flushLsn ?? 0,
+    replayLsn: Math.max(replay.lsn ?? 0, replaying?.startLsn ?? 0),
+    doneLsn: isReplayBlocked ? 0 : replaying?.endLsn ?? Infinity,
+    timeline: await instance.timelineAt(flushLsn ?? 0) ?? timeline,
+    isReplayBlocked,
+    sessions: 0,
+    unanswered,
+  });
+}
+
+async function standbyOf(
+  agent: WithReplay,
+  postmaster: number,
+  { activity, receiveLsn, doneLsn, ...signs }: StandbySigns,
+): Promise<StandbyServer> {
+  const { upstream, replay, durable: { saved }, options: { clock } } = agent;
+  const last = agent.observed.view?.server;
+  // The new timeline is in the files before recovery ends. That must not look like a promotion without a grant.
+  if (replay.promotingPid === postmaster && last?.kind === "standby") {
+    return last;
   }
-  return replay.timeline.timeline;
+  const { streaming, replayLsn } = signs;
+  const nowMs = clock.nowMs();
+  replay.isReading = false;
+  const [end, port] = await Promise.all([
+    streaming ? null : readWalEnd(agent, postmaster, replay.lsn),
+    streaming || saved.upstream === null
+      ? "listening" as const
+      : probeUpstream(agent),
+  ]);
+  const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
+  const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
+  if (!streaming && !replayDone) recordReplaying(upstream, nowMs);
+  recordUpstreamActivity(upstream, activity, nowMs);
+  return {
+    ...signs,
+    kind: "standby",
+    endLsn,
+    isEndKnown: end !== null,
+    replayDone,
+    // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
+    timeline: end?.timeline ?? signs.timeline,
+    silentMs: nowMs - upstream.messageAtMs,
+    refused: saved.upstream !== null && recordUpstreamPort(upstream, port),
+    unreachedMs: streaming ? 0 : unreachedMs(upstream, nowMs),
+  };
+}
+
+/** Runs a promotion. Until it fails, the standby counts as it was before. */
+export async function whilePromoting(
+  { replay, options: { instance } }: WithReplay,
+  promote: () => Promise<void>,
+): Promise<void> {
+  replay.promotingPid = (await instance.postmaster())?.pid ?? null;
+  try {
+    await promote();
+  } catch (error) {
+    replay.promotingPid = null;
+    throw error;
+  }
+}
+
+/** Goes on with the search for the end of WAL in the files; null until it has got there (R37). */
+export async function readWalEnd(
+  { replay, durable: { saved }, options: { instance } }: WithReplay,
+  postmaster: number,
+  replayLsn: Lsn | null,
+): Promise<WalEnd | null> {
+  const run = `${postmaster} ${saved.incarnation} ${
+    postmaster ? 0 : saved.rewound
+  }`;
+  const end = await instance.findWalEnd({ run, replayLsn }).catch((error) => {
+    if (error instanceof Deno.errors.NotFound) return null;
+    throw error;
+  });
+  replay.isReading = end === "reading";
+  return end === "reading" ? null : end;
 }
 
 async function probeUpstream(
@@ -127,26 +207,6 @@ async function probeUpstream(
     clock,
     (signal) => probePort(member, signal),
   );
-}
-
-/**
- * Detects that the upstream has removed the WAL that this standby needs. It uses the upstream's report, because any
- * client can inject text into a server log.
- */
-function brokenStream(
-  { upstream, durable: { saved }, options: { ports } }: WithReplay,
-  endLsn: Lsn,
-  nowMs: number,
-): string | null {
-  const downMs = nowMs -
-    Math.max(upstream.messageAtMs, upstream.followedAtMs);
-  if (saved.upstream === null || downMs < BROKEN_AFTER_MS) return null;
-  const { id } = saved.upstream;
-  const oldestLsn = ports.oldestLogOf(id);
-  if (oldestLsn === null || endLsn >= oldestLsn) return null;
-  return `Node ${id} has no log from before ${formatLsn(oldestLsn)}, and ${
-    formatLsn(endLsn)
-  } comes next`;
 }
 
 /**

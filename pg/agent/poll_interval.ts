@@ -1,7 +1,8 @@
 import { delayToNextTick } from "../../base/mod.ts";
 import { isSealed, plannedStopOf } from "../policy/mod.ts";
-import type { WithDurable } from "./durable_state_store.ts";
 import type { WithObserved } from "./latest_view.ts";
+import type { WithReplay } from "./observe_standby.ts";
+import type { AgentOptions } from "./ports.ts";
 import { noteValue, type Since } from "./since.ts";
 
 /** The idle poll interval. Events wake the agent earlier. */
@@ -17,7 +18,7 @@ const ALARM_MS = 500;
 const LATE_POLL_MS = 50;
 
 /** What the poll interval depends on. */
-export interface WithPolling extends WithDurable, WithObserved {
+export interface WithPolling extends WithObserved, WithReplay {
   readonly polling: {
     /** Whether the upstream's agent is lost. */
     alarm: Since<boolean>;
@@ -33,14 +34,20 @@ export function createPollingPart(nowMs: number): WithPolling["polling"] {
 export function pollIntervalMs(agent: WithPolling): number {
   const { options, durable: { saved }, observed: { view }, polling } = agent;
   const { phase, mode, members } = options.ports.state();
+  if (agent.replay.isReading) return 0;
   if (phase.kind === "sealing" || phase.kind === "granted") {
     // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
-    const isDone = view !== null && isSealed(options.ports.state(), view);
+    const isDone = view !== null && view.server.kind !== "starting" &&
+      isSealed(options.ports.state(), view);
     return isDone ? LATE_POLL_MS : ALARM_POLL_MS;
   }
   const stop = plannedStopOf(options.ports.state());
   if (stop?.members.includes(options.id)) return LATE_POLL_MS;
   const server = view?.server;
+  const isCatchingUp = server?.kind === "standby"
+    ? !server.streaming && !server.replayDone
+    : server?.kind === "starting";
+  if (isCatchingUp) return LATE_POLL_MS;
   const isAlarmed = server?.kind === "standby" && saved.upstream !== null &&
     !server.refused && options.ports.isAgentLost(saved.upstream.id);
   const nowMs = options.clock.nowMs();
@@ -55,4 +62,11 @@ export function pollIntervalMs(agent: WithPolling): number {
   return nowMs - polling.alarm.sinceMs < ALARM_MS
     ? ALARM_POLL_MS
     : LATE_POLL_MS;
+}
+
+/** The interval of the agent's timer, which runs whatever its loop waits for. */
+export function heartbeatIntervalMs(
+  { electionTimeoutMs }: AgentOptions,
+): number {
+  return electionTimeoutMs / 4;
 }

@@ -1,6 +1,7 @@
 import type { Clock, HostPort, Random } from "../../base/mod.ts";
 import type {
   ClusterCommand,
+  ClusterSettings,
   ClusterState,
   CommandResult,
   Epoch,
@@ -13,6 +14,7 @@ import type {
   BootstrapContent,
   Instance,
   InstanceLog,
+  WalFile,
 } from "../instance/mod.ts";
 import type { AgentReport, SourceView } from "../policy/mod.ts";
 
@@ -32,6 +34,10 @@ export interface AgentPorts {
   hasLeader(): boolean;
   /** Whether a member's agent is gone, or has been silent for an election timeout. */
   isAgentLost(id: MemberId): boolean;
+  /** How long ago a member's agent was last heard. */
+  silentMsOf(id: MemberId): number;
+  /** A member's newest report; null if its agent is lost. */
+  reportOf(id: MemberId): AgentReport | null;
   /** Whether a member reports that it streams from the primary of an epoch. */
   isStreaming(id: MemberId, epoch: Epoch): boolean;
   /** Whether a member reports that its rewind waits for the primary's checkpoint (T17). */
@@ -61,6 +67,10 @@ export interface AgentPorts {
     staging: string,
     signal: AbortSignal,
   ): Promise<boolean>;
+  /** Whether this node can read an archive of the cluster's WAL. */
+  hasArchive(): boolean;
+  /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
+  readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
   /** Milliseconds since 1970, for the history. */
@@ -82,8 +92,8 @@ export interface AgentOptions {
   readonly canRewind: boolean;
   /** The mode from the node's file; used only at bootstrap. */
   readonly mode: SyncMode;
-  /** How much WAL mode `off` may lose; used only at bootstrap. */
-  readonly maximumLagBytes: number;
+  /** The cluster's other settings from that file; used only at bootstrap. */
+  readonly cluster: Omit<ClusterSettings, "synchronousMode">;
   /** This node's own parameters for PostgreSQL; they count at the founding only. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The pg_hba rules of this node's file. They count until the cluster has its own. */

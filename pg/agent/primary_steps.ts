@@ -6,10 +6,12 @@ import {
   isRuleChanging,
   mustReconnect,
   PLACEHOLDER_LIST,
+  stallTimeoutMs,
   synchronousStandbyNames,
   type SyncRule,
   type Timeline,
 } from "../cluster/mod.ts";
+import { InstanceError } from "../instance/mod.ts";
 import type { AgentStep } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { recordBarrier } from "./barrier.ts";
@@ -18,6 +20,7 @@ import { holdGuard } from "./guarding.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { tryPromoteWithLowerLimits } from "./lower_limits.ts";
 import { recordLogins, recordSlots } from "./observe_postgres.ts";
+import { whilePromoting } from "./observe_standby.ts";
 import { recordAcknowledgedCommit } from "./probing.ts";
 import {
   reconcileLogin,
@@ -150,11 +153,14 @@ export async function promoteToTimeline(
   agent: AgentState,
   timeline: Timeline,
 ): Promise<void> {
-  const { instance, log } = agent.options;
+  const { instance, ports, log } = agent.options;
   if (await tryPromoteWithLowerLimits(agent, timeline)) return;
   await instance.createFillerHistory(timeline);
-  const timeoutMs = PROMOTE_TIMEOUT_MS;
-  await instance.promote({ timeoutMs, meanwhile: () => holdGuard(agent) });
+  const timeoutMs = Math.max(PROMOTE_TIMEOUT_MS, stallTimeoutMs(ports.state()));
+  await whilePromoting(
+    agent,
+    () => instance.promote({ timeoutMs, meanwhile: () => holdGuard(agent) }),
+  );
   log("info", `Promoted to timeline ${timeline}`);
 }
 
@@ -183,6 +189,11 @@ export async function commitBarrier(
   const { lsn } = await instance.barrier({
     timeoutMs: BARRIER_TIMEOUT_MS,
     after,
+  }).catch((error) => {
+    if (!(error instanceof InstanceError) || error.code !== "timeout") {
+      throw error;
+    }
+    throw new Error("Its first commit waits for a standby to confirm it");
   });
   await pollAgentCondition(agent, {
     what: `${rule.required} standbys hold the barrier`,

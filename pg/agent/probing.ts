@@ -1,8 +1,13 @@
 import { delayToNextTick, pause } from "../../base/mod.ts";
-import { type ClusterState, type Lsn, newestRule } from "../cluster/mod.ts";
+import {
+  isSameCopy,
+  type Lsn,
+  newestRule,
+  patienceMs,
+} from "../cluster/mod.ts";
 import {
   type PrimaryServer,
-  type ServerView,
+  type StandbyView,
   yieldsForFullDisk,
 } from "../policy/mod.ts";
 import type { ProbeTotals } from "./ports.ts";
@@ -10,28 +15,24 @@ import type { WithReports } from "./report.ts";
 
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
+/** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
+const MAX_UNCONFIRMED = 16;
+
 const DISK_INTERVAL_MS = 1000;
 /** A query's temporary files can fill the disk for a moment, so it must be full this often in a row. */
 const DISK_SAMPLES = 4;
 const DISK_RETRY_MS = 60_000;
-/** How long a commit may take before the server counts as hung (R9). */
-const PROBE_TIMEOUT_MS = 1200;
-
-/**
- * How long a server that is short of processor time may stay silent. The agent's own lateness does not show that,
- * because the agent runs at a higher priority.
- */
-export const STARVED_SERVER_MS = 5000;
-
 /** The results of the write probe. */
 export interface WithProbe extends WithReports {
   readonly probe: {
-    /** The LSN of the last successful probe; 0 for none. */
-    lsn: Lsn;
-    /** When that probe started. */
-    startedAtMs: number;
+    /** The successful probes that k standbys are not known to have flushed, oldest first. */
+    unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[];
+    /** The end of the newest probe's record that they have flushed; 0 for none. */
+    confirmedLsn: Lsn;
     /** When the last commit was made that k standbys are known to hold. */
     acknowledgedAtMs: number;
+    /** Counts the stops of PostgreSQL, so that a late result is not taken for the next server's. */
+    server: number;
     totals: ProbeTotals;
     /** The free space on the data disk; null if unknown. */
     freeBytes: number | null;
@@ -44,9 +45,10 @@ export interface WithProbe extends WithReports {
 /** Creates `agent.probe`. */
 export function createProbePart(nowMs: number): WithProbe["probe"] {
   return {
-    lsn: 0,
-    startedAtMs: nowMs,
+    unconfirmed: [],
+    confirmedLsn: 0,
     acknowledgedAtMs: nowMs,
+    server: 0,
     totals: { commits: 0, tookMs: 0 },
     failing: null,
     freeBytes: null,
@@ -95,19 +97,17 @@ async function probeOnce(agent: WithProbe): Promise<void> {
   const { probe } = agent;
   const startedAtMs = clock.nowMs();
   // Allow more time on an overloaded machine.
-  const timeoutMs = PROBE_TIMEOUT_MS + agent.reports.lateness.worstMs;
-  let result = await instance.probe({ timeoutMs });
-  while (
-    result.kind === "hung" && !agent.stopping.signal.aborted &&
-    clock.nowMs() - startedAtMs < STARVED_SERVER_MS &&
-    await instance.isStarved()
-  ) {
-    result = await instance.probe({ timeoutMs });
-  }
+  const timeoutMs = patienceMs(ports.state(), ports.wallMs()) +
+    agent.reports.lateness.worstMs;
+  const { server } = probe;
+  const result = await instance.probe({ timeoutMs });
+  if (probe.server !== server) return;
   switch (result.kind) {
     case "ok":
-      probe.lsn = result.lsn;
-      probe.startedAtMs = startedAtMs;
+      probe.unconfirmed = [
+        ...probe.unconfirmed.slice(0, MAX_UNCONFIRMED - 1),
+        { lsn: result.lsn, startedAtMs },
+      ];
       probe.totals = {
         commits: probe.totals.commits + 1,
         tookMs: probe.totals.tookMs + result.tookMs,
@@ -121,8 +121,9 @@ async function probeOnce(agent: WithProbe): Promise<void> {
         : null;
       if (probe.failing === null) return;
       break;
+    case "locked":
     case "alive":
-      // "Too many clients", a long checkpoint, standbys that are waited for: it lives (R9).
+      // "Too many clients", a locked catalog, standbys that are waited for: it lives (R9).
       probe.failing = /no space left|disk full/i.test(result.why)
         ? { reason: "disk_full", detail: result.why }
         : null;
@@ -137,24 +138,31 @@ async function probeOnce(agent: WithProbe): Promise<void> {
   agent.waker.wake();
 }
 
-/** The probe's own commit, once k standbys of the rule hold it, is a synchronous probe (R28). */
+/**
+ * A probe that k standbys of the rule have flushed is as good as a synchronous commit (R28, R38).
+ *
+ * @returns The end of the newest such probe's record; 0 for none.
+ */
 export function noteProbeAcknowledged(
-  { probe }: WithProbe,
-  state: ClusterState,
-  server: ServerView,
-): void {
-  const rule = newestRule(state);
-  if (server.kind !== "primary" || !rule || probe.lsn === 0) return;
-  const holding = rule.standbys.filter((copy) =>
-    server.standbys.some((standby) =>
-      standby.copy.id === copy.id &&
-      standby.copy.incarnation === copy.incarnation &&
-      standby.flushLsn >= probe.lsn
-    )
-  );
-  if (holding.length >= rule.required) {
-    probe.acknowledgedAtMs = probe.startedAtMs;
+  { probe, options: { ports } }: WithProbe,
+  standbys: readonly StandbyView[],
+): Lsn {
+  const rule = newestRule(ports.state());
+  if (!rule) return 0;
+  const isHeld = (lsn: Lsn): boolean =>
+    rule.standbys.filter((copy) =>
+      standbys.some((one) => isSameCopy(one.copy, copy) && one.flushLsn >= lsn)
+    ).length >= rule.required;
+  const newest = probe.unconfirmed.findLast(({ lsn }) => isHeld(lsn));
+  if (newest) {
+    probe.unconfirmed = probe.unconfirmed.filter(({ lsn }) => lsn > newest.lsn);
+    probe.acknowledgedAtMs = Math.max(
+      probe.acknowledgedAtMs,
+      newest.startedAtMs,
+    );
+    probe.confirmedLsn = rule.required === 0 ? 0 : newest.lsn;
   }
+  return probe.confirmedLsn;
 }
 
 /** Records that k standbys have just confirmed another commit than the probe (R28). */
@@ -165,5 +173,7 @@ export function recordAcknowledgedCommit({ probe, options }: WithProbe): void {
 /** Forgets the probes of a stopped server. */
 export function forgetProbe({ probe }: WithProbe): void {
   probe.failing = null;
-  probe.lsn = 0;
+  probe.unconfirmed = [];
+  probe.confirmedLsn = 0;
+  probe.server += 1;
 }

@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import type { HbaRuleSet, RulesFault } from "../instance/mod.ts";
 import type { WithJobs } from "./job_runner.ts";
-import { isServerUp } from "./latest_view.ts";
+import { isServerAnswering, isServerUp } from "./latest_view.ts";
 import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
 import { updateServerFiles, type WithFiles } from "./server_files.ts";
 
@@ -89,7 +89,7 @@ function nextTask(
   const { version } = wantedHbaRules(agent);
   const isDue = version !== hba.checkedVersion || nowMs >= hba.recheckAtMs;
   if (isDue && nowMs >= hba.retryAtMs) return checkWantedRules;
-  if (!isOpen(agent)) return null;
+  if (!isOpen(agent) || !isServerAnswering(agent)) return null;
   return nowMs >= agent.loginCheck.dueAtMs ? checkLogins : null;
 }
 

@@ -3,10 +3,11 @@ import {
   type Lsn,
   NO_SLOT_SETTINGS,
   PLACEHOLDER_LIST,
+  stallTimeoutMs,
 } from "../cluster/mod.ts";
 import type { Drift } from "../instance/mod.ts";
 import type { RenderedState } from "../policy/mod.ts";
-import { isServerUp } from "./latest_view.ts";
+import { isServerAnswering, isServerUp } from "./latest_view.ts";
 import {
   resetLoginCheck,
   wantedHbaRules,
@@ -91,6 +92,7 @@ export async function updateServerFiles(
     synchronousStandbyNames: files.names,
     hba: files.hba,
     slots: files.slots,
+    stallTimeoutMs: stallTimeoutMs(agent.options.ports.state()),
   });
   if (files.hba !== former.hba) resetLoginCheck(agent);
   agent.files.written = files;
@@ -129,7 +131,7 @@ export async function undoDrift(agent: WithFiles): Promise<void> {
     files.driftFromLsn = lsn;
     return;
   }
-  if (nowMs - files.writtenAtMs < DRIFT_MS) return;
+  if (nowMs - files.writtenAtMs < DRIFT_MS || !isServerAnswering(agent)) return;
   for (const { name, expected, actual } of drift) {
     options.log(
       "warning",

@@ -1,5 +1,6 @@
-import { messageOf, withTimeout } from "../../base/mod.ts";
-import { currentPrimary } from "../cluster/mod.ts";
+import { messageOf, pause, withTimeout } from "../../base/mod.ts";
+import { currentPrimary, requiredStandbyCount } from "../cluster/mod.ts";
+import { isEligible } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { reportAgentStopped } from "./registering.ts";
 import { stopServer } from "./stop_server.ts";
@@ -7,6 +8,9 @@ import { pollAgentCondition } from "./until.ts";
 
 /** How long a shutdown waits for its announcement or switchover. */
 const LEAVE_TIMEOUT_MS = 1500;
+/** When all nodes are stopped at once, the reports that say so arrive within this time. */
+const OTHERS_STOP_MS = 150;
+
 /** The poll interval of that wait. */
 const LEAVE_POLL_MS = 10;
 /** The interval between checks that a removed node's PostgreSQL is still stopped. */
@@ -33,11 +37,25 @@ export async function announceShutdown(
   await withTimeout(bounded, { clock, timeoutMs: LEAVE_TIMEOUT_MS });
 }
 
+/** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
+function hasSuccessor({ options: { ports } }: AgentState): boolean {
+  const state = ports.state();
+  const staying = [...state.members.values()].filter(({ id }) => {
+    const report = ports.reportOf(id);
+    return report?.role === "standby" && !report.isStopping;
+  });
+  const mayDegrade = state.mode === "quorum" && state.members.size === 2;
+  return staying.some(isEligible) &&
+    (mayDegrade || staying.length > requiredStandbyCount(state));
+}
+
 async function handOver(agent: AgentState): Promise<void> {
-  const { ports, id } = agent.options;
+  const { ports, id, clock } = agent.options;
+  if (!hasSuccessor(agent)) return;
+  await pause(clock, OTHERS_STOP_MS);
   const { phase } = ports.state();
   if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
-  if (ports.state().members.size < 2) return;
+  if (!hasSuccessor(agent)) return;
   const { epoch } = phase;
   const wallMs = ports.wallMs();
   await ports.propose({

@@ -7,7 +7,7 @@ import {
   slotName,
   UNCOUNTED,
 } from "../cluster/mod.ts";
-import { InstanceError } from "../instance/mod.ts";
+import { admitsNoQuery, InstanceError } from "../instance/mod.ts";
 import type { AgentStep, UpstreamMember } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { forgetBarrier } from "./barrier.ts";
@@ -18,26 +18,21 @@ import {
 } from "./configuring.ts";
 import { updateDurableState } from "./durable_state_store.ts";
 import { recordStart } from "./failures.ts";
-import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
+import { isServerAnswering, OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { resumeReplay } from "./observe_standby.ts";
 import {
   recordRendered,
-  reloadSettings,
   setMayHaveBeenEmpty,
   updateServerFiles,
 } from "./server_files.ts";
 import { forgetServer, stopServer } from "./stop_server.ts";
-import { pollAgentCondition } from "./until.ts";
 import { recordNewUpstream } from "./upstream_activity.ts";
 
 /** How long the walreceiver has to end. */
 const CUT_TIMEOUT_MS = 5000;
-/** How often in a row the walreceiver must be seen gone. */
-const GONE_CHECKS = 2;
-/** How long one wait for the end of replay lasts before it is looked at again. */
-const REPLAY_TIMEOUT_MS = 2000;
-/** The poll interval within a step. */
-const POLL_MS = 2;
+/** The pause between two looks at a replay that is nearly done, and at one that has more than a megabyte left. */
+const REPLAY_POLL_MS = { short: 2, long: 20 };
+
 /** How long sessions have to end. */
 const END_SESSIONS_TIMEOUT_MS = 5000;
 /** How long to wait for a start. If recovery takes longer, the agent's loop continues. */
@@ -92,24 +87,9 @@ export async function cutUpstream(
   pledge = 0,
 ): Promise<void> {
   const { instance } = agent.options;
-  await resumeReplay(agent);
   await updateServerFiles(agent, { upstream: null });
   recordRendered(agent, { upstream: null });
-  await reloadSettings(agent);
-  // The startup process may be about to launch another walreceiver, so require consecutive checks after the reload.
-  let goneChecks = 0;
-  await pollAgentCondition(agent, {
-    what: "the walreceiver has ended",
-    timeoutMs: CUT_TIMEOUT_MS,
-    everyMs: POLL_MS,
-    holds: async () => {
-      const isGone = await instance.finishReceiving({
-        timeoutMs: OBSERVE_TIMEOUT_MS,
-      });
-      goneChecks = isGone ? goneChecks + 1 : 0;
-      return goneChecks >= GONE_CHECKS;
-    },
-  });
+  await instance.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });
   await updateDurableState(agent, { upstream: null, pledge });
 }
 
@@ -179,17 +159,25 @@ async function stream(
   recordRendered(agent, { upstream });
 }
 
-/** Unblocks replay: resumes it and terminates sessions that may delay it (R13). */
-export async function finishReplay(agent: AgentState): Promise<void> {
-  const { instance, log } = agent.options;
-  const seen = await instance.observe({ timeoutMs: OBSERVE_TIMEOUT_MS });
-  if (seen.replayPaused) {
-    await instance.query("select pg_catalog.pg_wal_replay_resume()");
+/** Resumes a paused replay, and terminates the sessions that it waits for (R13, R40). */
+export async function unblockReplay(agent: AgentState): Promise<void> {
+  const { options: { instance, log }, observed: { view }, waker } = agent;
+  if (view?.server.kind !== "standby") return;
+  const { isReplayBlocked, unanswered, endLsn, replayLsn } = view.server;
+  if (!unanswered) await resumeReplay(agent);
+  const timeoutMs = OBSERVE_TIMEOUT_MS;
+  const ended = isReplayBlocked
+    ? await instance.endReplayBlockers({ timeoutMs })
+    : 0;
+  if (ended > 0) {
+    log(
+      "warning",
+      "Terminated the sessions that blocked replay, because this standby is needed",
+      { sessions: ended },
+    );
   }
-  if (seen.sessions > 0) {
-    log("info", `Ending ${seen.sessions} sessions that may hold replay back`);
-    await instance.endSessions({ timeoutMs: REPLAY_TIMEOUT_MS });
-  }
+  const isLong = ended > 0 || endLsn - replayLsn > 2 ** 20;
+  await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
 }
 
 /** Opens PostgreSQL to clients, then records that. */
@@ -214,9 +202,22 @@ export async function closeServer(
   // Terminated sessions may leave commits that no standby holds, so a new barrier is needed (R28).
   forgetBarrier(agent);
   await updateServerFiles(agent, { hba: "closed", ...beside });
-  await instance.reload();
+  // If the rest fails, the server must not count as open.
+  if (agent.files.rendered.hba === "open") {
+    recordRendered(agent, { hba: "closing" });
+  }
   const timeoutMs = END_SESSIONS_TIMEOUT_MS;
-  const left = await instance.endSessions({ timeoutMs });
+  const closeBySignals = (): Promise<number> => {
+    // Nothing confirms which list of standbys was loaded, so the barrier must (R20).
+    setMayHaveBeenEmpty(agent, true);
+    return instance.closeBySignals({ timeoutMs });
+  };
+  const left = isServerAnswering(agent)
+    ? await instance.reload().then(() => instance.endSessions({ timeoutMs }))
+      .catch((error) =>
+        admitsNoQuery(error) ? closeBySignals() : Promise.reject(error)
+      )
+    : await closeBySignals();
   if (left > 0) {
     const why = `Could not terminate ${left} sessions`;
     // A standby loses nothing by a stop, and may be all that can take over.

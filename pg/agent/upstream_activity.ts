@@ -19,8 +19,8 @@ export interface WithUpstream extends AgentContext {
     messageId: string;
     messageAtMs: number;
     checkedAtMs: number;
-    /** When the standby was pointed at this upstream. */
-    followedAtMs: number;
+    /** The start of the wait for a stream, moved on by the time spent on replay. */
+    unreachedSinceMs: number;
     /** Whether its port has refused a connection, with no sign of life since. */
     isRefusing: boolean;
     isProbing: boolean;
@@ -33,7 +33,7 @@ export function createUpstreamPart(nowMs: number): WithUpstream["upstream"] {
     messageId: "",
     messageAtMs: nowMs,
     checkedAtMs: -Infinity,
-    followedAtMs: nowMs,
+    unreachedSinceMs: nowMs,
     isRefusing: false,
     isProbing: false,
   };
@@ -58,8 +58,36 @@ export function recordUpstreamActivity(
   upstream.messageId = sign.messageId;
   upstream.messageAtMs = Math.min(
     nowMs,
-    Math.max(checkedAtMs, nowMs - sign.agoMs),
+    Math.max(upstream.messageAtMs, checkedAtMs, nowMs - sign.agoMs),
   );
+}
+
+/**
+ * Leaves the time since the last observation out of {@linkcode unreachedMs}: the standby had local WAL to replay, and
+ * so did not ask for a stream. The silence before that still counts.
+ */
+export function recordReplaying(
+  upstream: WithUpstream["upstream"],
+  nowMs: number,
+): void {
+  const beforeMs = Math.max(0, unreachedMs(upstream, upstream.checkedAtMs));
+  upstream.unreachedSinceMs = nowMs - beforeMs;
+}
+
+/** How long the standby has waited in vain for a message of its upstream. */
+export function unreachedMs(
+  { messageAtMs, unreachedSinceMs }: WithUpstream["upstream"],
+  nowMs: number,
+): number {
+  return nowMs - Math.max(messageAtMs, unreachedSinceMs);
+}
+
+/** Records that the upstream's postmaster was alive at a time. */
+export function recordSignOfLife(
+  { upstream }: WithUpstream,
+  atMs: number,
+): void {
+  upstream.messageAtMs = Math.max(upstream.messageAtMs, atMs);
 }
 
 /** Restarts the measurement of silence for a new upstream. */
@@ -68,7 +96,6 @@ export function recordNewUpstream(
   nowMs: number,
 ): void {
   upstream.messageAtMs = nowMs;
-  upstream.followedAtMs = nowMs;
   upstream.isRefusing = false;
 }
 

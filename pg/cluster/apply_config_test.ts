@@ -23,7 +23,11 @@ Deno.test("the configuration changes from the version it was decided on, and fro
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000 },
+    cluster: {
+      synchronousMode: "quorum",
+      maximumLagBytes: 1000,
+      stallTimeoutMs: 5000,
+    },
     hba: [],
     author: "ann",
     comment: "",
@@ -36,15 +40,23 @@ Deno.test("the configuration changes from the version it was decided on, and fro
 });
 
 Deno.test("a version says what counts for the cluster, and what it says is in force", () => {
-  const found1 = { ...foundCommand(1, 1), maximumLagBytes: 500 } as const;
+  const found1 = {
+    ...foundCommand(1, 1),
+    cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000 },
+  } as const;
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
   const founded = applyAccepted(registeredState(), appointed, found1);
   assertEquals(newestConfig(founded)?.cluster, {
     synchronousMode: "quorum",
     maximumLagBytes: 500,
+    stallTimeoutMs: 5000,
   });
   assertEquals(founded.maximumLagBytes, 500);
-  const cluster = { synchronousMode: "off", maximumLagBytes: 900 } as const;
+  const cluster = {
+    synchronousMode: "off",
+    maximumLagBytes: 900,
+    stallTimeoutMs: 5000,
+  } as const;
   const changed = applyAccepted(founded, {
     type: "configure",
     after: 1,

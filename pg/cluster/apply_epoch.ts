@@ -14,6 +14,7 @@ import type {
 } from "./commands.ts";
 import { currentPrimary, grantOf, isSameCopy, newestEpoch } from "./copies.ts";
 import { amendRecord, beginRecord } from "./history.ts";
+import { isBelowFlushed } from "./lineage.ts";
 import { patchMember } from "./members.ts";
 import { bindingRules, requiredStandbyCount, uncoveredRules } from "./rules.ts";
 import type { Transition } from "./transition.ts";
@@ -22,6 +23,7 @@ import {
   type ClusterState,
   type Copy,
   type Grant,
+  type GrantProof,
   type HistoryRecord,
   MAX_GRANTS,
 } from "./types.ts";
@@ -64,12 +66,12 @@ export function applyBootstrap(
     [...state.members].map(([id, one]) => [id, { ...one, counted: true }]),
   );
   members.set(founder, { ...member, incarnation, counted: true });
-  const { parameters, maximumLagBytes, hba, timeline } = command;
+  const { parameters, cluster, hba, timeline } = command;
   const next: ClusterState = {
     ...addConfig(state, {
       parameters,
       hba,
-      cluster: { synchronousMode: state.mode, maximumLagBytes },
+      cluster: { synchronousMode: state.mode, ...cluster },
       author: `node ${founder}`,
       comment: "What its configuration file said at the founding",
       atMs,
@@ -84,6 +86,7 @@ export function applyBootstrap(
     parent: 0,
     startLsn: 0,
     promoted: false,
+    proof: "none",
   }, { standbys: [], required: requiredStandbyCount(next) });
   return beginRecord(granted, {
     epoch: 1,
@@ -129,6 +132,7 @@ export function applyUpgrade(
     paused: false,
     members,
     grants: [],
+    flushed: null,
     rules: [],
   };
   const epoch = origin.epoch + 1;
@@ -141,6 +145,7 @@ export function applyUpgrade(
     parent: origin.epoch,
     startLsn: 0,
     promoted: false,
+    proof: "none",
   }, { standbys: [], required: requiredStandbyCount(next) });
   return beginRecord(granted, {
     epoch,
@@ -174,6 +179,7 @@ function startEpoch(
       { number, epoch, primary: winner, standbys, required },
     ],
     lastRule: number,
+    flushed: required === 0 || grant.proof === "none" ? null : state.flushed,
   };
 }
 
@@ -217,10 +223,10 @@ export function applyAttempt(
 }
 
 function recordKindOf(
-  { attempt: { kind } }: AttemptCommand,
-): "failover" | "switchover" | "forced" {
-  if (kind === "planned") return "switchover";
-  return kind === "forced" ? "forced" : "failover";
+  { attempt: { kind }, reason }: AttemptCommand,
+): HistoryRecord["kind"] {
+  if (kind === "automatic" || reason === "requested") return "failover";
+  return kind === "planned" ? "switchover" : kind;
 }
 
 /** Makes a preferred member stream the WAL that it lacks (R16). */
@@ -277,9 +283,12 @@ export function grantEpoch(
     parent,
     startLsn,
     promoted: false,
+    proof: proofOf(state, command),
   }, command);
   const record = state.history.find((one) => one.epoch === epoch);
-  const isRestart = record?.kind === "failover" && record.from === winner.id;
+  const isNamedByWinner = record?.kind === "failover" ||
+    record?.kind === "restart";
+  const kind = record?.from === winner.id ? "restart" : "failover";
   const forced: ClusterState = command.coverage === "forced"
     ? { ...next, rules: next.rules.slice(-1) }
     : next;
@@ -290,9 +299,23 @@ export function grantEpoch(
     sealed: command.sealed,
     why: command.why,
     gaveUp: command.gaveUp,
+    possibleLoss: command.possibleLoss,
+    damage: command.damage,
     grantedAtMs: atMs,
-    ...(isRestart ? { kind: "restart" as const } : {}),
+    ...isNamedByWinner && { kind },
   });
+}
+
+function proofOf(
+  state: ClusterState,
+  { coverage, parent, sealed }: GrantCommand,
+): GrantProof {
+  if (coverage !== "covered") return "none";
+  const primary = grantOf(state, parent)?.winner ?? null;
+  const isSealed = sealed.some((one) =>
+    isSameCopy(one, primary) && one.position?.epoch === parent
+  );
+  return isSealed ? "primary" : "standbys";
 }
 
 /** Checks that the winner's copy is its registered one. A forced grant registers the copy instead (R3, R31). */
@@ -311,13 +334,16 @@ function withWinner(
 /** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */
 function refuseUncovered(
   state: ClusterState,
-  { coverage, sealed }: GrantCommand,
+  { coverage, sealed, parent, startLsn }: GrantCommand,
 ): string | null {
   const { phase } = state;
   switch (coverage) {
     case "covered": {
       const [first] = uncoveredRules(state, sealed);
-      return first ? `Rule ${first.number} is not covered` : null;
+      if (first) return `Rule ${first.number} is not covered`;
+      return isBelowFlushed(state, { epoch: parent, lsn: startLsn })
+        ? "The winner lacks WAL that standbys had flushed"
+        : null;
     }
     case "time":
       return state.mode === "off" ? null : "Mode off only may rely on time";

@@ -58,7 +58,7 @@ Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alon
   assertEquals(state.phase, { kind: "granted", epoch: 1 });
   assertEquals(state.rules, [rule([], 1)]);
   assertEquals(state.grants, [
-    grantAt(1, { promoted: false, timeline: 2, parent: 0 }),
+    grantAt(1, { promoted: false, timeline: 2, parent: 0, proof: "none" }),
   ]);
   assertEquals([...state.members.values()].map((one) => one.counted), [
     true,
@@ -78,7 +78,7 @@ Deno.test("a database that was adopted reigns above all timelines that it knows 
     { ...foundCommand(1, 1), timeline: 8, isAdopted: true },
   );
   assertEquals(state.grants, [
-    grantAt(1, { promoted: false, timeline: 8, parent: 0 }),
+    grantAt(1, { promoted: false, timeline: 8, parent: 0, proof: "none" }),
   ]);
   assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [
     [8, "It has the database that is adopted"],

@@ -183,12 +183,12 @@ export function recordDiscardedWal(
   state: ClusterState,
   command: DiscardedWalCommand,
 ): Transition {
-  const { epoch, id, bytes, commits } = command;
+  const { epoch, id, bytes, commits, mayBeAcknowledged } = command;
   const record = state.history.find((one) => one.epoch === epoch);
   if (!record) return "That epoch is forgotten";
   const others = record.givenUp.filter((one) => one.id !== id);
   return amendRecord(state, epoch, {
-    givenUp: [...others, { id, bytes, commits }],
+    givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }],
   });
 }
 

@@ -79,17 +79,18 @@ Deno.test("what members gave up is told once for each, in the record of the epoc
     epoch: 2,
     bytes: 10,
     commits: 1,
+    mayBeAcknowledged: false,
   } as const;
   const state = applyAccepted(
     openState(),
     attemptCommand(),
     gaveUp,
-    { ...gaveUp, bytes: 20, commits: null },
+    { ...gaveUp, bytes: 20, commits: null, mayBeAcknowledged: false },
     { ...gaveUp, id: 3 },
   );
   assertEquals(state.history.at(-1)?.givenUp, [
-    { id: 1, bytes: 20, commits: null },
-    { id: 3, bytes: 10, commits: 1 },
+    { id: 1, bytes: 20, commits: null, mayBeAcknowledged: false },
+    { id: 3, bytes: 10, commits: 1, mayBeAcknowledged: false },
   ]);
   assertMatch(applyRefused(openState(), gaveUp), /forgotten/);
 });

@@ -1,5 +1,10 @@
-import type { ProposeRuleCommand, RetireRulesCommand } from "./commands.ts";
+import type {
+  FlushedCommand,
+  ProposeRuleCommand,
+  RetireRulesCommand,
+} from "./commands.ts";
 import { grantOf, isSameCopy } from "./copies.ts";
+import { comparePositions } from "./lineage.ts";
 import { newestRule } from "./rules.ts";
 import type { Transition } from "./transition.ts";
 import { type ClusterState, MAX_RULES } from "./types.ts";
@@ -26,6 +31,7 @@ export function proposeRule(
     ...state,
     rules: [...state.rules, { number, epoch, primary, standbys, required }],
     lastRule: number,
+    flushed: required === 0 ? null : state.flushed,
   };
 }
 
@@ -45,4 +51,22 @@ export function applyRetireRules(
   }
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };
+}
+
+/** Raises the position below which no member may win (R38). */
+export function recordFlushed(
+  state: ClusterState,
+  { epoch, lsn, atMs }: FlushedCommand,
+): Transition {
+  const { phase, rules, flushed } = state;
+  if (phase.kind !== "open" || phase.epoch !== epoch) {
+    return "That epoch is over, or not open yet";
+  }
+  if (rules.some(({ required }) => required === 0)) {
+    return "Commits may wait for no standby";
+  }
+  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) {
+    return "A higher position is known";
+  }
+  return { ...state, flushed: { epoch, lsn, atMs } };
 }

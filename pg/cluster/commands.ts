@@ -1,11 +1,14 @@
 import type {
   AttemptKind,
   CatchUp,
+  ClusterSettings,
   ConfigVersion,
   Copy,
   CopyIncarnation,
+  DiscardedWal,
   Epoch,
   EpochEndReason,
+  FlushedPosition,
   Lsn,
   MemberId,
   NamedHbaRule,
@@ -54,8 +57,8 @@ export interface BootstrapDatabaseCommand {
   readonly incarnation: CopyIncarnation;
   /** The founder's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
-  /** How much WAL mode `off` may lose, from the founder's configuration file. */
-  readonly maximumLagBytes: number;
+  /** From the founder's configuration file. */
+  readonly cluster: Omit<ClusterSettings, "synchronousMode">;
   /** The founder's pg_hba rules. */
   readonly hba: readonly NamedHbaRule[];
   /** The timeline of epoch 1, above all timelines in the data directory: every primary is promoted (R24). */
@@ -134,6 +137,8 @@ export interface GrantCommand {
   readonly sealed: readonly SealedAt[];
   readonly why: string;
   readonly gaveUp: readonly string[];
+  readonly possibleLoss: string | null;
+  readonly damage: string | null;
   readonly atMs: number;
 }
 
@@ -175,6 +180,11 @@ export interface RetireRulesCommand {
   readonly primary: Copy;
   /** The rule that stays. */
   readonly rule: number;
+}
+
+/** k standbys of the open epoch have flushed its WAL up to the end of a record (R38). */
+export interface FlushedCommand extends FlushedPosition {
+  readonly type: "flushed";
 }
 
 /** A member has a new data directory, consistent and following (R4). */
@@ -281,13 +291,9 @@ export interface TaskDoneCommand {
 }
 
 /** The WAL that a member discarded to follow the new primary (R29). */
-export interface DiscardedWalCommand {
+export interface DiscardedWalCommand extends DiscardedWal {
   readonly type: "gave_up";
-  readonly id: MemberId;
   readonly epoch: Epoch;
-  /** `bytes` and `commits` are null if they could not be counted. */
-  readonly bytes: number | null;
-  readonly commits: number | null;
 }
 
 /** Every change of the replicated state. */
@@ -304,6 +310,7 @@ export type ClusterCommand =
   | OpenedCommand
   | ProposeRuleCommand
   | RetireRulesCommand
+  | FlushedCommand
   | RegisterCopyCommand
   | JoinQuorumCommand
   | LeaveCommand

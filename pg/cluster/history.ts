@@ -30,6 +30,8 @@ export function beginRecord(
     sealed: [],
     why: "",
     gaveUp: [],
+    possibleLoss: null,
+    damage: null,
     grantedAtMs: null,
     promotedAtMs: null,
     barrierAtMs: null,

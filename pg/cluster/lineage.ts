@@ -1,6 +1,13 @@
 import { formatLsn } from "../../base/mod.ts";
-import { grantOf } from "./copies.ts";
-import type { ClusterState, Epoch, Lsn, Position, Timeline } from "./types.ts";
+import { grantOf, isSameCopy } from "./copies.ts";
+import type {
+  ClusterState,
+  Copy,
+  Epoch,
+  Lsn,
+  Position,
+  Timeline,
+} from "./types.ts";
 
 /** How a copy's WAL relates to the history of an epoch (R29). */
 export type HistoryRelation =
@@ -100,4 +107,55 @@ export function branchesOf(
 /** Formats a position: `epoch 3, 0/3000060`. */
 export function formatPosition({ epoch, lsn }: Position): string {
   return `epoch ${epoch}, ${formatLsn(lsn)}`;
+}
+
+/** Whether a position lacks WAL that k standbys are known to have flushed (R38). */
+export function isBelowFlushed(
+  { flushed }: ClusterState,
+  position: Position,
+): boolean {
+  return flushed !== null && comparePositions(position, flushed) < 0;
+}
+
+/**
+ * Whether a copy has whole records that the primary which wrote them no longer had when it sealed. Only a damaged
+ * disk explains that. They may have been acknowledged, and this may be their only copy (R38).
+ */
+export function holdsLostWal(
+  state: ClusterState,
+  position: Position,
+  epoch: Epoch,
+): boolean {
+  let grant = grantOf(state, epoch);
+  while (grant && grant.parent !== position.epoch) {
+    grant = grantOf(state, grant.parent);
+  }
+  return grant?.proof === "primary" && position.lsn > grant.startLsn;
+}
+
+/**
+ * Whether a copy was the primary of its position's epoch, and has less of that epoch's WAL than a standby had. Its
+ * tables may then have changes that no WAL describes (R38).
+ */
+export function hasLostOwnWal(
+  state: ClusterState,
+  copy: Copy,
+  position: Position,
+  epoch: Epoch,
+): boolean {
+  const forkLsn = branchesOf(state, epoch).get(position.epoch) ?? 0;
+  return isSameCopy(grantOf(state, position.epoch)?.winner ?? null, copy) &&
+    position.epoch !== epoch && position.lsn < forkLsn;
+}
+
+/** Whether WAL that a copy has beyond the cluster's history may hold acknowledged commits (R38). */
+export function mayBeAcknowledged(
+  state: ClusterState,
+  position: Position,
+  epoch: Epoch,
+): boolean {
+  return holdsLostWal(state, position, epoch) ||
+    state.grants.some((one) =>
+      one.epoch > position.epoch && one.proof === "none"
+    );
 }

@@ -9,6 +9,7 @@ export * from "./commands.ts";
 export * from "./copies.ts";
 export * from "./failover_slots.ts";
 export * from "./lineage.ts";
+export * from "./patience.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
 export * from "./types.ts";

@@ -28,7 +28,7 @@ import {
   registerMember,
   setAgentStopped,
 } from "./apply_members.ts";
-import { applyRetireRules, proposeRule } from "./apply_rules.ts";
+import { applyRetireRules, proposeRule, recordFlushed } from "./apply_rules.ts";
 import type { ClusterCommand, CommandResult } from "./commands.ts";
 import type { Transition } from "./transition.ts";
 import type { ClusterState } from "./types.ts";
@@ -83,6 +83,8 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
       return proposeRule(state, command);
     case "retire_rules":
       return applyRetireRules(state, command);
+    case "flushed":
+      return recordFlushed(state, command);
     default:
       return changeOfMembers(state, command);
   }
@@ -103,7 +105,8 @@ type MemberCommand = Exclude<
       | "promoted"
       | "opened"
       | "propose_rule"
-      | "retire_rules";
+      | "retire_rules"
+      | "flushed";
   }
 >;
 

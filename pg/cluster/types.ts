@@ -121,6 +121,8 @@ export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
   /** How much WAL mode `off` may lose in an automatic failover. */
   readonly maximumLagBytes: number;
+  /** How long a primary that is slow but alive gets before it is replaced (R39). */
+  readonly stallTimeoutMs: number;
 }
 
 /** One line of pg_hba.conf that an operator has written. */
@@ -169,6 +171,22 @@ export interface Grant {
   /** Where the epoch's WAL begins: the winner's position at first, the actual fork point after the promotion. */
   readonly startLsn: Lsn;
   readonly promoted: boolean;
+  readonly proof: GrantProof;
+}
+
+/** What showed that a winner had every acknowledged commit. It tells what WAL beyond the fork point is (R38). */
+export type GrantProof =
+  /** The parent epoch's primary was sealed. Its WAL ended at or before the fork point, so it has lost any later WAL. */
+  | "primary"
+  /** Enough standbys were sealed. Later WAL was never acknowledged. */
+  | "standbys"
+  /** Nothing, as in a forced failover. Later WAL may have been acknowledged. */
+  | "none";
+
+/** A position that k standbys have flushed. No winner may be below it (R38). */
+export interface FlushedPosition extends Position {
+  /** Milliseconds since 1970. */
+  readonly atMs: number;
 }
 
 /** Where a member's WAL ends. The epoch of the last record is compared before the LSN (R14). */
@@ -188,6 +206,10 @@ export type EpochEndReason =
   | "node_silent"
   | "agent_gone"
   | "takeover_failed"
+  | "unreachable"
+  | "shut_down"
+  | "restart"
+  | "requested"
   | "switchover"
   | "forced"
   | "upgrade"
@@ -198,6 +220,8 @@ export type AttemptKind =
   | { readonly kind: "automatic" }
   /** A switchover: the old primary shuts down cleanly, and the target is preferred (R32). */
   | { readonly kind: "planned"; readonly target: MemberId | null }
+  /** The old primary starts again where it is: on request, or after a crash during a pause (R33). */
+  | { readonly kind: "restart"; readonly target: MemberId }
   /** A forced failover: uncovered sync rules are abandoned (R31). */
   | { readonly kind: "forced"; readonly target: MemberId | null };
 
@@ -208,6 +232,8 @@ export interface CatchUp {
   /** The epoch of the source's last WAL record. The target follows it from now on (R14). */
   readonly epoch: Epoch;
   readonly lsn: Lsn;
+  /** Set if another member could win at once, and only the operator's choice of the target asks for this. */
+  readonly isOptional?: true;
 }
 
 /** The phase of the cluster in the life cycle of an epoch. */
@@ -270,6 +296,10 @@ export interface HistoryRecord {
   readonly why: string;
   /** The sync rules that a forced failover abandoned, as text. */
   readonly gaveUp: readonly string[];
+  /** Why acknowledged commits may have been lost; null if none was. */
+  readonly possibleLoss: string | null;
+  /** Which old primary was found to have lost WAL, as text; null for none (R38). */
+  readonly damage: string | null;
   readonly lostAtMs: number;
   readonly detectedAtMs: number;
   readonly grantedAtMs: number | null;
@@ -289,6 +319,8 @@ export interface DiscardedWal {
   readonly bytes: number | null;
   /** Null where it could not be counted. */
   readonly commits: number | null;
+  /** False if no client was told that any of it had committed. */
+  readonly mayBeAcknowledged: boolean;
 }
 
 /** How many history records are kept. */
@@ -321,6 +353,8 @@ export interface ClusterState {
   readonly rules: readonly SyncRule[];
   /** Oldest first. */
   readonly grants: readonly Grant[];
+  /** Null while commits wait for no standby. */
+  readonly flushed: FlushedPosition | null;
   readonly lastRule: number;
   readonly lastHandover: number;
   readonly lastOrder: number;
@@ -341,6 +375,7 @@ export const EMPTY_STATE: ClusterState = {
   phase: { kind: "unformed" },
   rules: [],
   grants: [],
+  flushed: null,
   lastRule: 0,
   lastHandover: 0,
   lastOrder: 0,

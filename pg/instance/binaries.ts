@@ -15,8 +15,6 @@ export interface Binaries {
   readonly hasRewind: boolean;
   /** Whether there is a pg_basebackup. */
   readonly hasBaseBackup: boolean;
-  /** Whether there is a pg_waldump. */
-  readonly hasWalDump: boolean;
 }
 
 const OLDEST_MAJOR = 14;
@@ -170,10 +168,8 @@ export async function findBinaries(
       `PostgreSQL in "${dir}" is version ${version}, and pgraft knows ${OLDEST_MAJOR} to ${NEWEST_MAJOR}: install one of these, or set bin_dir to one`,
     );
   }
-  const [hasRewind, hasBaseBackup, hasWalDump] = await Promise.all(
-    ["pg_rewind", "pg_basebackup", "pg_waldump"].map((name) =>
-      isFile(join(dir, name))
-    ),
+  const [hasRewind, hasBaseBackup] = await Promise.all(
+    ["pg_rewind", "pg_basebackup"].map((name) => isFile(join(dir, name))),
   );
   return {
     dir,
@@ -181,7 +177,6 @@ export async function findBinaries(
     major,
     hasRewind: hasRewind === true,
     hasBaseBackup: hasBaseBackup === true,
-    hasWalDump: hasWalDump === true,
   };
 }
 

@@ -86,6 +86,7 @@ async function copyByProgram(
         staging,
         "-X",
         "stream",
+        ...options.slotName ? ["--slot", options.slotName] : [],
         "--checkpoint=fast",
         "--no-password",
         "--progress",
@@ -258,7 +259,7 @@ export async function cloneDataDir(
   checkStopped(context, "clone");
   const staging = stagingOf(context.dataDir);
   await clearStaging(context);
-  await writePassFile(context, options);
+  await writePassFile(context, options, options.source);
   if (!options.keepOld) {
     await options.beforeReplacing?.();
     await makeRoom(context, false);

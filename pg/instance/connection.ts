@@ -1,8 +1,13 @@
 import { createConnection } from "node:net";
+import {
+  type Clock,
+  type HostPort,
+  messageOf,
+  type WaitLimits,
+  withTimeout,
+} from "../../base/mod.ts";
+import { InstanceError, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import postgres from "postgres";
-import { type Clock, type HostPort, withTimeout } from "../../base/mod.ts";
-import { messageOf } from "../../base/mod.ts";
-import { InstanceError } from "./errors.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
@@ -30,6 +35,12 @@ const OWN_SETTINGS: Readonly<Record<string, string>> = {
   search_path: "pg_catalog, pg_temp",
   // A missing library would block the login. The client library omits empty values, hence the space.
   local_preload_libraries: " ",
+  // Results are parsed, so their format must not be the user's choice.
+  DateStyle: "ISO, MDY",
+  IntervalStyle: "postgres",
+  TimeZone: "UTC",
+  bytea_output: "hex",
+  extra_float_digits: "1",
   // A standby refuses every statement under "serializable".
   default_transaction_isolation: "read committed",
   // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
@@ -38,22 +49,31 @@ const OWN_SETTINGS: Readonly<Record<string, string>> = {
   plan_cache_mode: "force_generic_plan",
 };
 
+/**
+ * How long the agent waits for a lock before it goes on without the answer (R37). This also keeps its sessions out of
+ * the deadlocks of a transaction that locks one catalog after another.
+ */
+const LOCK_WAIT_MS = 100;
+
+/** The agent reports these errors itself. In the server's log they would repeat twice a second. */
+const IMPATIENT = {
+  lock_timeout: String(LOCK_WAIT_MS),
+  log_min_messages: "fatal",
+};
+
 /** R9: the probe never waits for standbys. */
 const KEPT_SETTINGS: Readonly<
   Record<ConnectionName, Readonly<Record<string, string>>>
 > = {
-  control: {},
-  probe: { synchronous_commit: "local" },
-  work: {},
+  control: IMPATIENT,
+  probe: { ...IMPATIENT, synchronous_commit: "local" },
+  work: IMPATIENT,
   // For queries on behalf of router clients and scrapers, so that they never block the agent.
   waits: {},
 };
 
 /** How long a statement may take where the caller does not say. */
 export const DEFAULT_QUERY_TIMEOUT_MS = 5_000;
-
-/** A server that does not even answer a connection for so long is silent. */
-const CONNECT_TIMEOUT_S = 5;
 
 /** The library's own pauses between tries grow to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
@@ -63,7 +83,6 @@ const LOST_CODES: readonly string[] = [
   "CONNECTION_CLOSED",
   "CONNECTION_ENDED",
   "CONNECTION_DESTROYED",
-  "CONNECT_TIMEOUT",
   "ECONNRESET",
   "EPIPE",
   "57P01",
@@ -144,6 +163,8 @@ interface PersistentConnections {
 /** A connection and its backend PID, which is 0 until the first response. */
 interface Link {
   readonly sql: postgres.Sql;
+  readonly user: string;
+  readonly database: string;
   pid: number;
 }
 
@@ -156,11 +177,23 @@ interface Target {
   readonly onLost: () => void;
   /** Frees connection slots on a full server; returns whether it did. */
   readonly makeRoom: () => Promise<boolean>;
+  /** Whether a login of a role to a database waits for a lock. */
+  readonly isLoginLocked: (user: string, database: string) => boolean;
 }
 
 /** A target with the connections of the agent's own that have not been ended. */
 interface Site extends Target {
   readonly links: Set<Link>;
+  /**
+   * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
+   * try would take another connection slot. There is none until this one has ended.
+   */
+  readonly lockedLogins: Map<string, LockedLogin>;
+}
+
+interface LockedLogin {
+  readonly link: Link;
+  readonly ended: Promise<void>;
 }
 
 function connect(
@@ -182,7 +215,8 @@ function connect(
     fetch_types: false,
     idle_timeout: 0,
     max_lifetime: null,
-    connect_timeout: CONNECT_TIMEOUT_S,
+    // Each statement has a deadline, which includes its login.
+    connect_timeout: 0,
     backoff: () => RECONNECT_PAUSE_S,
     onnotice: () => {},
     onclose: () => {
@@ -195,12 +229,16 @@ function connect(
       ...settings,
     },
   });
-  const link: Link = { sql, pid: 0 };
+  const link: Link = { sql, user: target.user, database, pid: 0 };
   return link;
 }
 
 /** `end()` without a timeout may never resolve, so there is always one. */
-async function endNow({ links }: Site, link: Link): Promise<void> {
+async function endNow(
+  { links, lockedLogins }: Site,
+  link: Link,
+): Promise<void> {
+  if (lockedLogins.get(link.database)?.link === link) return;
   links.delete(link);
   try {
     await link.sql.end({ timeout: 0 });
@@ -221,13 +259,8 @@ function isLost(error: unknown): boolean {
 function translate(error: unknown, socketPath: string): InstanceError {
   if (error instanceof InstanceError) return error;
   const code = codeOf(error);
-  if (/^[0-9A-Z]{5}$/.test(code) && !isLost(error)) {
-    return new InstanceError(
-      "query_failed",
-      `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`,
-      code,
-    );
-  }
+  if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
+  if (/^[0-9A-Z]{5}$/.test(code) && !isLost(error)) return refusalOf(error);
   return new InstanceError(
     "no_connection",
     `PostgreSQL does not answer at "${socketPath}": ${
@@ -237,26 +270,86 @@ function translate(error: unknown, socketPath: string): InstanceError {
   );
 }
 
+function refusalOf(error: unknown): InstanceError {
+  const code = codeOf(error);
+  return new InstanceError(
+    "query_failed",
+    `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`,
+    code,
+  );
+}
+
+/** SQLSTATE lock_not_available. */
+const LOCK_NOT_AVAILABLE = "55P03";
+
+function lockedError(sqlState: string | null): InstanceError {
+  return new InstanceError(
+    "locked",
+    "A transaction holds a lock on a system catalog, so pgraft's queries wait: let it finish, or end it on the primary",
+    sqlState,
+  );
+}
+
+function timeoutError({ socketPath }: Site, timeoutMs: number): InstanceError {
+  return new InstanceError(
+    "timeout",
+    `PostgreSQL did not answer at "${socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
+  );
+}
+
+/** Logs in and learns the backend's PID. No `lock_timeout` holds yet, so the process titles show a wait. */
+async function logIn(site: Site, link: Link, timeoutMs: number): Promise<void> {
+  const { clock, lockedLogins } = site;
+  const { user, database } = link;
+  const deadlineMs = clock.nowMs() + timeoutMs;
+  const former = lockedLogins.get(database)?.ended;
+  if (
+    former && !await withTimeout(former, { clock, timeoutMs: LOCK_WAIT_MS })
+  ) {
+    throw lockedError(null);
+  }
+  // This statement does nothing in a new session, and needs no catalog.
+  const login = link.sql.unsafe("discard plans").then((rows) => {
+    link.pid = rows.state.pid;
+  });
+  const nextWait = (): WaitLimits => ({
+    clock,
+    timeoutMs: Math.min(LOCK_WAIT_MS, deadlineMs - clock.nowMs()),
+  });
+  while (!await withTimeout(login, nextWait())) {
+    if (site.isLoginLocked(user, database)) {
+      if (!lockedLogins.has(database)) keepLockedLogin(site, link, login);
+      throw lockedError(null);
+    }
+    if (clock.nowMs() >= deadlineMs) throw timeoutError(site, timeoutMs);
+  }
+}
+
+function keepLockedLogin(site: Site, link: Link, login: Promise<void>): void {
+  const ended = login.catch(() => {}).then(async () => {
+    if (site.lockedLogins.get(link.database)?.link !== link) return;
+    site.lockedLogins.delete(link.database);
+    await endNow(site, link);
+  });
+  site.lockedLogins.set(link.database, { link, ended });
+}
+
 /** Runs one statement. A result after the deadline is ignored. */
 async function runOnce<T>(
-  target: Target,
+  site: Site,
   link: Link,
   statement: Statement,
 ): Promise<T[]> {
   const { text, params, timeoutMs, isKept } = statement;
-  const how = { prepare: isKept };
-  const answer = link.sql.unsafe(text, params.map(asParameter), how).then(
-    (rows) => {
-      link.pid = rows.state?.pid ?? link.pid;
-      return [...rows] as unknown as T[];
-    },
+  const { clock } = site;
+  const deadlineMs = clock.nowMs() + timeoutMs;
+  if (link.pid === 0) await logIn(site, link, timeoutMs);
+  const result = await withTimeout(
+    link.sql.unsafe(text, params.map(asParameter), { prepare: isKept }),
+    { clock, timeoutMs: deadlineMs - clock.nowMs() },
   );
-  const result = await withTimeout(answer, { clock: target.clock, timeoutMs });
-  if (result !== null) return result.value;
-  throw new InstanceError(
-    "timeout",
-    `PostgreSQL did not answer at "${target.socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
-  );
+  if (result === null) throw timeoutError(site, timeoutMs);
+  return [...result.value] as unknown as T[];
 }
 
 async function openOwn(
@@ -277,20 +370,18 @@ async function openOwn(
         isKept: false,
       });
     } catch (error) {
-      throw translate(error, target.socketPath);
+      // These are users' statements, whose lock timeouts say nothing about catalogs.
+      throw codeOf(error) === LOCK_NOT_AVAILABLE
+        ? refusalOf(error)
+        : translate(error, target.socketPath);
     }
   };
   try {
-    // Schema-qualified, because the session may have a user's search_path.
-    const rows = await run<{ pid: number }>(
-      "select pg_catalog.pg_backend_pid() as pid",
-      [],
-      timeoutMs,
-    );
-    return { pid: rows[0]?.pid ?? 0, run, end: () => endNow(target, link) };
+    await logIn(target, link, timeoutMs);
+    return { pid: link.pid, run, end: () => endNow(target, link) };
   } catch (error) {
     await endNow(target, link);
-    throw error;
+    throw translate(error, target.socketPath);
   }
 }
 
@@ -309,7 +400,9 @@ function createKept(target: Site): PersistentConnections {
       try {
         return await runOnce<T>(target, link, statement);
       } catch (error) {
-        if (!isStillGood(translate(error, target.socketPath))) {
+        if (
+          link.pid === 0 || !isStillGood(translate(error, target.socketPath))
+        ) {
           if (kept.get(name) === link) kept.delete(name);
           await endNow(target, link);
         }
@@ -317,8 +410,12 @@ function createKept(target: Site): PersistentConnections {
       }
     },
     drop: async () => {
-      const all = [...kept.values()];
+      const all = [
+        ...kept.values(),
+        ...target.lockedLogins.values().map(({ link }) => link),
+      ];
       kept.clear();
+      target.lockedLogins.clear();
       await Promise.all(all.map((link) => endNow(target, link)));
     },
   };
@@ -326,8 +423,8 @@ function createKept(target: Site): PersistentConnections {
 
 /** An error of the statement leaves the connection good; after any other, a new one is surest. */
 function isStillGood(error: InstanceError): boolean {
-  return error.code === "query_failed" &&
-    !/^(53|57P)/.test(error.sqlState ?? "");
+  return error.code === "locked" || error.code === "query_failed" &&
+      !/^(53|57P)/.test(error.sqlState ?? "");
 }
 
 /**
@@ -337,7 +434,7 @@ function isStillGood(error: InstanceError): boolean {
  * @param target The socket and the role.
  */
 export function createConnections(target: Target): Connections {
-  const site: Site = { ...target, links: new Set() };
+  const site: Site = { ...target, links: new Set(), lockedLogins: new Map() };
   const kept = createKept(site);
   return {
     ownPids: () =>
@@ -367,8 +464,6 @@ export function createConnections(target: Target): Connections {
   };
 }
 
-/** SQLSTATE too_many_connections. */
-const TOO_MANY_CONNECTIONS = "53300";
 /** Other clients may take a freed slot first. */
 const MAX_TRIES = 5;
 
@@ -430,5 +525,6 @@ export function connectAtSocket(
     ...server,
     onLost: () => {},
     makeRoom: () => Promise.resolve(false),
+    isLoginLocked: () => false,
   }).open({ database, timeoutMs: DEFAULT_QUERY_TIMEOUT_MS });
 }

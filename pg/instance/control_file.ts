@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import type { Lsn } from "../../base/mod.ts";
+import { crc32c } from "./crc32c.ts";
 
 /** What pg_control says of a data directory. */
 export interface ControlData {
@@ -11,6 +12,8 @@ export interface ControlData {
   readonly timeline: number;
   /** The LSN of the last checkpoint. */
   readonly checkpointLsn: Lsn;
+  /** Where the replay of that checkpoint begins. */
+  readonly redoLsn: Lsn;
   /** How far recovery must go before the data is consistent. */
   readonly minRecoveryLsn: Lsn;
   /** The timeline of that position; 0 when there is none. */
@@ -83,25 +86,6 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 /** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
 const MIN_BYTES = 312;
 
-const CRC32C_POLYNOMIAL = 0x82f63b78;
-
-const CRC_TABLE = Uint32Array.from({ length: 256 }, (_, byte) => {
-  let crc = byte;
-  for (let bit = 0; bit < 8; bit++) {
-    crc = (crc & 1) === 1 ? (crc >>> 1) ^ CRC32C_POLYNOMIAL : crc >>> 1;
-  }
-  return crc;
-});
-
-/** The checksum that PostgreSQL uses. */
-export function crc32c(data: Uint8Array): number {
-  let crc = 0xffffffff;
-  for (const byte of data) {
-    crc = (CRC_TABLE[(crc ^ byte) & 0xff] ?? 0) ^ (crc >>> 8);
-  }
-  return ~crc >>> 0;
-}
-
 /**
  * Reads pg_control's bytes.
  *
@@ -128,6 +112,7 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
     controlState,
     timeline: view.getUint32(48, true),
     checkpointLsn: lsn(32),
+    redoLsn: lsn(40),
     minRecoveryLsn: lsn(136 + shift),
     minRecoveryTimeline: view.getUint32(144 + shift, true),
     segmentBytes: view.getUint32(segmentBytesAt, true),

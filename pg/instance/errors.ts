@@ -14,6 +14,8 @@ export type InstanceErrorCode =
   | "start_failed"
   | "stop_failed"
   | "timeout"
+  /** A statement or a login waits for a lock on a catalog. The server is alive. */
+  | "locked"
   | "no_connection"
   | "query_failed"
   | "aborted"
@@ -43,4 +45,18 @@ export class InstanceError extends Error {
     this.code = code;
     this.sqlState = sqlState;
   }
+}
+
+/** Whether a statement failed only because a catalog is locked. */
+export function isLocked(error: unknown): boolean {
+  return error instanceof InstanceError && error.code === "locked";
+}
+
+/** SQLSTATE too_many_connections. */
+export const TOO_MANY_CONNECTIONS = "53300";
+
+/** Whether a running server could not be asked, because a catalog is locked or no connection is free (R37). */
+export function admitsNoQuery(error: unknown): boolean {
+  return isLocked(error) ||
+    error instanceof InstanceError && error.sqlState === TOO_MANY_CONNECTIONS;
 }

@@ -30,20 +30,28 @@ import {
 } from "./instance_context.ts";
 import { checkLogin, resetLoginCheckRole } from "./login_check.ts";
 import { readMark, writeMark } from "./mark.ts";
-import { observeServer } from "./observe.ts";
+import { observeServer, viewFromOutside } from "./observe.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { waitForPostmasterExit } from "./postmaster_exit.ts";
 import { runWriteProbe } from "./probe.ts";
 import { promoteInstance } from "./promote.ts";
 import { promoteWithLowerLimits } from "./promote_lower_limits.ts";
-import { finishReceiving } from "./receiving.ts";
+import { stopReceiving } from "./receiving.ts";
 import { findRulesFault, reloadServer } from "./reload.ts";
-import { keepClosed, renderServerFiles, setPlaceholders } from "./render.ts";
+import {
+  fitRetention,
+  keepClosed,
+  renderServerFiles,
+  setPlaceholders,
+} from "./render.ts";
 import { setReplicationRoles } from "./replication_role.ts";
 import { rewind } from "./rewind.ts";
 import { rotateLog } from "./server_log.ts";
 import {
+  advanceSlots,
+  closeBySignals,
   dropSlot,
+  endReplayBlockers,
   endSessions,
   endWalSenders,
   reconcileSlots,
@@ -51,7 +59,6 @@ import {
 } from "./sessions.ts";
 import type { SlotAccess } from "./slot_types.ts";
 import { startPostmaster } from "./start.ts";
-import { isServerStarved } from "./starvation.ts";
 import { killOrphans, stopPostmaster } from "./stop.ts";
 import {
   createFillerHistory,
@@ -62,6 +69,8 @@ import {
   timelineAt,
 } from "./timelines.ts";
 import type { Instance, InstanceOptions } from "./types.ts";
+import { findWalEnd } from "./wal_end.ts";
+import { putWalFile } from "./wal_segments.ts";
 
 /**
  * Gives access to one local PostgreSQL. Nothing happens before the first call; an earlier agent's running
@@ -92,9 +101,12 @@ export function createInstance(options: InstanceOptions): Instance {
     postmaster: at(findPostmaster),
     waitForPostmasterExit,
     endOrphans: at(killOrphans),
-    isStarved: at(isServerStarved),
     isOccupied: at(({ occupants }) => occupants.isAny()),
-    finishReceiving: at(finishReceiving),
+    stopReceiving: at(stopReceiving),
+    viewFromOutside: at(viewFromOutside),
+    findWalEnd: at(findWalEnd),
+    putWalFile: at(putWalFile),
+    fitRetention: at(fitRetention),
     observe: at(observeServer),
     query: async (text, params = [], how = {}) =>
       await query(await context(), text, params, how),
@@ -105,6 +117,8 @@ export function createInstance(options: InstanceOptions): Instance {
     promoteWithLowerLimits: at(promoteWithLowerLimits),
     settingsToLower: at(settingsToLower),
     endSessions: at(endSessions),
+    closeBySignals: at(closeBySignals),
+    endReplayBlockers: at(endReplayBlockers),
     endWalSenders: at(endWalSenders),
     ...clientAccess(context),
     configure: at(setUserParameters),
@@ -144,6 +158,7 @@ export function createInstance(options: InstanceOptions): Instance {
 function slotAccess(context: () => Promise<InstanceContext>): SlotAccess {
   return {
     setSlots: async (wanted) => reconcileSlots(await context(), wanted),
+    advanceSlots: async (positions) => advanceSlots(await context(), positions),
     dropSlot: async (name) => dropSlot(await context(), name),
     signalProcess: async (pid, signal) =>
       signalProcess(await context(), pid, signal),

@@ -15,9 +15,11 @@ import { InstanceError } from "./errors.ts";
 import { makePrivate } from "./files.ts";
 import { readRules } from "./hba_rules.ts";
 import type { UserRules } from "./hba_types.ts";
+import { isLoginLocked } from "./titles.ts";
 import { type TlsState, writeTlsFiles } from "./tls.ts";
 import type { InstanceOptions, Postmaster } from "./types.ts";
 import { terminateUnauthenticated } from "./unauthenticated.ts";
+import type { WalReader } from "./wal_reader.ts";
 
 /** The kernel's bound on a socket's path is 108 with its closing zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
@@ -52,6 +54,12 @@ export interface InstanceContext {
   readonly occupants: DataDirProcesses;
   /** The postmaster that was found last, once it listens. */
   readonly postmaster: { last: Postmaster | null };
+  /** The search for the end of WAL, which goes on from call to call. */
+  readonly walSearch: { last: { run: string; reader: WalReader } | null };
+  /** The default of `max_slot_wal_keep_size`; null until the disk is measured (R41). */
+  readonly retention: { bytes: number | null };
+  /** The agent's own write to the data disk, while it has not returned. */
+  readonly diskProbe: { pending: Promise<void> | null };
   /** Custom placeholder settings that PostgreSQL only displays. */
   readonly placeholders: { settings: ReadonlyMap<string, string> };
 }
@@ -153,6 +161,7 @@ export async function prepareInstanceContext(
       user: options.superuser,
       onLost: onConnectionLost,
       makeRoom: () => terminateUnauthenticated(dataDir, clock, options.log),
+      isLoginLocked: (user, database) => isLoginLocked(dataDir, user, database),
     }),
     parameters: { current: options.parameters },
     rules: await readRules(options, runDir),
@@ -160,6 +169,9 @@ export async function prepareInstanceContext(
     rendered: { settings: new Map() },
     occupants: createDataDirProcesses(dataDir),
     postmaster: { last: null },
+    walSearch: { last: null },
+    retention: { bytes: null },
+    diskProbe: { pending: null },
     placeholders: { settings: new Map() },
   };
 }

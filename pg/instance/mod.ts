@@ -35,7 +35,12 @@ export { killProcessesIn } from "./initialize.ts";
 export { ARCHIVE_SLOT } from "./sessions.ts";
 export { makeLocation } from "./tablespaces.ts";
 export { historyFileName } from "./timelines.ts";
-export { segmentOf, segmentOfName, walSegmentName } from "./wal_segments.ts";
+export {
+  segmentOf,
+  segmentOfName,
+  type WalFile,
+  walSegmentName,
+} from "./wal_segments.ts";
 export {
   type ControlData,
   type ControlState,
@@ -43,7 +48,11 @@ export {
   readControl,
   type ShutdownCheckpoint,
 } from "./control_file.ts";
-export { InstanceError, type InstanceErrorCode } from "./errors.ts";
+export {
+  admitsNoQuery,
+  InstanceError,
+  type InstanceErrorCode,
+} from "./errors.ts";
 export { formatHba, type HbaOptions, OPERATION_ROLE } from "./hba.ts";
 export type * from "./hba_types.ts";
 export { dataMajor } from "./inspect.ts";
@@ -57,7 +66,6 @@ export {
   type SubprocessResult,
 } from "./processes.ts";
 export { isHotStandbyOffError } from "./promote_lower_limits.ts";
-export type { RewindOptions } from "./rewind.ts";
 export { ownedReason } from "./settings.ts";
 export type * from "./slot_types.ts";
 export type * from "./stop_types.ts";

@@ -1,19 +1,24 @@
 import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import {
   impersonatesMemberSql,
   revocableImpersonatorSql,
 } from "./impersonation.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { IS_SESSION } from "./sessions.ts";
+import { readPostmasterStatus } from "./postmaster.ts";
+import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
+import { helpersAmong, listTitles } from "./titles.ts";
 import type {
   Drift,
+  OutsideView,
   ReceiverView,
   ReplicationView,
   ServerObservation,
 } from "./types.ts";
+import { segmentOfName } from "./wal_segments.ts";
 
 const FAILOVER_SLOTS = `
   'failoverSlots', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', slot_name, 'isSynced', synced,
@@ -54,10 +59,13 @@ select pg_catalog.json_build_object(${
 })),
   'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(case when rolreplication then rolpassword end, '')), '{}')
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
+  'unsafeSubscriptions', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', subname,
+      'database', (select datname from pg_catalog.pg_database where oid = subdbid)) order by subname), '[]')
+    from pg_catalog.pg_subscription where subenabled and subsynccommit !~* '^(on|true|yes|1|remote_apply)$'),
   'slots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
-    where slot_type = 'physical' and not temporary and wal_status is distinct from 'lost'),
+    where slot_type = 'physical' and not temporary and wal_status <> 'lost'),
   'idleSlots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
-    where slot_type = 'physical' and not active and restart_lsn is not null),
+    where slot_type = 'physical' and not active and (xmin is not null or catalog_xmin is not null)),
   'activity', (select pg_catalog.json_build_object(
       'sessions', pg_catalog.count(*) filter (
         where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
@@ -70,7 +78,8 @@ select pg_catalog.json_build_object(${
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
       'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),
       'slotSyncPid', pg_catalog.max(pid) filter (where backend_type = 'slotsync worker'),
-      'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
+      'isReplayBlocked', coalesce(pg_catalog.bool_or(backend_type = 'startup' and ${WAITS_FOR_SESSIONS}), false),
+    'startupWaits', coalesce(pg_catalog.bool_or(backend_type = 'startup'
         and wait_event in ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')), false))
     from pg_catalog.pg_stat_activity),
   'settings', (select coalesce(pg_catalog.json_object_agg(name, pg_catalog.current_setting(name, true)), '{}')
@@ -101,6 +110,7 @@ interface RawView extends
     | "startedAt"
     | "loadedAt"
     | "idleSlots"
+    | "unsafeSubscriptions"
   > {
   readonly receiveLsn: string | null;
   readonly replayLsn: string | null;
@@ -115,6 +125,7 @@ interface RawView extends
     | "replicationUsers"
     | "syncWaiters"
     | "startupWaits"
+    | "isReplayBlocked"
     | "startupPid"
     | "slotSyncPid"
   >;
@@ -186,5 +197,34 @@ export async function observeServer(
     })),
     settings,
     drift: driftOf(rendered, settings),
+  };
+}
+
+/** Looks at a running server without a query. */
+export async function viewFromOutside(
+  context: InstanceContext,
+  postmaster: number,
+): Promise<OutsideView | null> {
+  const status = await readPostmasterStatus(context, postmaster);
+  const control = await readControl(context.dataDir);
+  if (status === null || typeof control === "string") return null;
+  const { controlState, segmentBytes, timeline } = control;
+  const processes = listTitles(context.dataDir);
+  const [receiver] = helpersAmong(processes, "walreceiver");
+  const [{ title: replay = "" } = {}] = helpersAmong(processes, "startup");
+  const [name] = /\b[0-9A-F]{24}\b/.exec(replay) ?? [];
+  const startLsn = name && segmentOfName(name, segmentBytes) * segmentBytes;
+  const [, flushed = ""] = /streaming (\S+)$/.exec(receiver?.title ?? "") ?? [];
+  const states: Record<string, OutsideView["state"]> = {
+    ready: controlState === "in production" ? "primary" : "standby",
+    standby: "cold",
+    stopping: "stopping",
+  };
+  return {
+    state: states[status] ?? "starting",
+    receiver: receiver ? { flushLsn: parseLsn(flushed) } : null,
+    replaying: startLsn ? { startLsn, endLsn: startLsn + segmentBytes } : null,
+    isReplayBlocked: replay.endsWith(" waiting"),
+    timeline,
   };
 }

@@ -5,6 +5,7 @@ import {
   readTextFileIfExists,
   removeIfThere,
 } from "../../base/mod.ts";
+import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import type { Postmaster } from "./types.ts";
 
@@ -27,6 +28,8 @@ export async function findPostmaster(
   // A minus stands before the pid of a server in single-user mode.
   const pid = parseInt(first, 10);
   if (!(pid > 0) || cwdOf(pid) !== context.dataDir) return null;
+  // A server writes and recycles WAL, so what was read before it started is out of date.
+  context.walSearch.last = null;
   const stat = readProcessStat(pid);
   if (stat === null) return null;
   const { startTime } = stat;
@@ -94,4 +97,16 @@ export async function removeStaleFiles(
     await removeIfThere(socket);
     await removeIfThere(`${socket}.lock`);
   }
+}
+
+/** Like {@linkcode findPostmaster}, but throws if none runs. */
+export async function requirePostmaster(
+  context: InstanceContext,
+): Promise<Postmaster> {
+  const postmaster = await findPostmaster(context);
+  if (postmaster !== null) return postmaster;
+  throw new InstanceError(
+    "no_connection",
+    `No PostgreSQL runs in "${context.dataDir}": start it`,
+  );
 }

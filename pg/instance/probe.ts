@@ -1,5 +1,6 @@
 import { messageOf, parseLsn, withTimeout } from "../../base/mod.ts";
 import { encodeSslRequest } from "../protocol/mod.ts";
+import { syncsInTime } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { findPostmaster } from "./postmaster.ts";
@@ -58,6 +59,7 @@ function judge(error: unknown): ProbeResult {
   const why = messageOf(error);
   if (!(error instanceof InstanceError)) return { kind: "alive", why };
   if (error.code === "timeout") return { kind: "hung", why };
+  if (error.code === "locked") return { kind: "locked", why };
   // Any error response, such as too many clients, starting up or read-only, shows that PostgreSQL is alive.
   return {
     kind: error.code === "query_failed" || error.sqlState !== null
@@ -107,6 +109,15 @@ export async function runWriteProbe(
     if (committed.kind === "refused") {
       committed = await commit(context, options.timeoutMs);
     }
+  }
+  // The transaction that holds the lock may itself wait for a hung disk.
+  if (
+    committed.kind === "locked" &&
+    !await syncsInTime(context, options.timeoutMs)
+  ) {
+    const why =
+      `The disk of "${context.dataDir}" has not synced a write for ${options.timeoutMs} ms`;
+    return { kind: "hung", why };
   }
   if (committed.kind === "hung" || knocked !== "silent") return committed;
   return {

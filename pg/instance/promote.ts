@@ -1,17 +1,25 @@
-import { pollUntil } from "../../base/mod.ts";
+import { join } from "node:path";
+import { pollUntil, sendSignal } from "../../base/mod.ts";
+import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
+import { replaceIfChanged } from "./files.ts";
 import type { InstanceContext } from "./instance_context.ts";
+import { requirePostmaster } from "./postmaster.ts";
 import { writeStandbySignal } from "./render.ts";
 
-/** T24: pg_promote's own wait looks ten times a second, which is too slow. */
+/** T24: PostgreSQL's own tools look ten times a second, which is too slow. */
 const PROMOTE_POLL_MS = 2;
 
-/** T37: a paused replay never ends, and with it the promotion. */
-const REQUEST = `
-select case when pg_catalog.pg_is_wal_replay_paused() then pg_catalog.pg_wal_replay_resume() end, pg_catalog.pg_promote(false)
-  from (select 1 where pg_catalog.pg_is_in_recovery() offset 0) as standby`;
+async function isPromoted({ dataDir }: InstanceContext): Promise<boolean> {
+  const control = await readControl(dataDir);
+  return typeof control !== "string" &&
+    control.controlState === "in production";
+}
 
-/** R19: promotes, and resolves when the server takes writes and `meanwhile` is done. */
+/**
+ * R19: promotes, and resolves when the server takes writes and `meanwhile` is done. It uses a file and a signal,
+ * because only the promotion releases the locks of the old primary's transactions (R37).
+ */
 export async function promoteInstance(
   context: InstanceContext,
   { timeoutMs, meanwhile }: {
@@ -19,7 +27,11 @@ export async function promoteInstance(
     readonly meanwhile?: () => Promise<void>;
   },
 ): Promise<void> {
-  await context.connections.run("work", REQUEST, [], timeoutMs);
+  const { pid } = await requirePostmaster(context);
+  if (!await isPromoted(context)) {
+    await replaceIfChanged(join(context.dataDir, "promote"), "");
+    sendSignal(pid, "SIGUSR1");
+  }
   await Promise.all([untilPromoted(context, timeoutMs), meanwhile?.()]);
 }
 
@@ -29,13 +41,8 @@ export async function untilPromoted(
   timeoutMs: number,
 ): Promise<void> {
   const isPrimary = await pollUntil(async () => {
-    const rows = await context.connections.run<{ standby: boolean }>(
-      "work",
-      "select pg_catalog.pg_is_in_recovery() as standby",
-      [],
-      timeoutMs,
-    );
-    return rows[0]?.standby === false ? true : null;
+    await requirePostmaster(context);
+    return await isPromoted(context) || null;
   }, { clock: context.clock, timeoutMs, everyMs: PROMOTE_POLL_MS });
   if (isPrimary === null) {
     throw new InstanceError(

@@ -1,37 +1,29 @@
-import { sendSignal } from "../../base/mod.ts";
+import { pollUntil, sendSignal } from "../../base/mod.ts";
+import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { pidsIn, titleOf } from "./processes.ts";
+import { signalReload } from "./reload.ts";
+import { helpersAmong, listTitles } from "./titles.ts";
+
+const POLL_MS = 2;
 
 /**
- * pg_stat_wal_receiver is empty while a walreceiver starts or connects, so this also checks the startup process's
- * wait events.
+ * Ends the stream of a standby whose files name no upstream, and resolves when its walreceiver has exited (R12, T13,
+ * T39). The server may start another one before it has read those files. That one can't log in: the password file is
+ * empty, and a walreceiver reads it only after it has set its title.
  */
-const QUESTION = `
-select exists (select from pg_catalog.pg_stat_get_wal_receiver() where pid is not null)
-  or exists (select from pg_catalog.pg_stat_activity where backend_type = 'walreceiver')
-  or exists (select from pg_catalog.pg_stat_activity where backend_type = 'startup'
-    and wait_event in ('RecoveryWalStream', 'WalReceiverExit', 'WalReceiverWaitStart')) as may,
-  (select pid from pg_catalog.pg_stat_get_wal_receiver() where status = 'waiting') as "waitingPid"`;
-
-/**
- * Returns whether a standby without upstream has stopped receiving, and is not about to (R12, T13). It terminates a
- * walreceiver that waits at the end of a timeline, which PostgreSQL leaves running for ever (T39).
- */
-export async function finishReceiving(
+export async function stopReceiving(
   context: InstanceContext,
-  options: { readonly timeoutMs: number },
-): Promise<boolean> {
-  const [row] = await context.connections.run<
-    { may: boolean; waitingPid: number | null }
-  >(
-    "work",
-    QUESTION,
-    [],
-    options.timeoutMs,
-  );
-  if (row?.waitingPid) sendSignal(row.waitingPid, "SIGTERM");
-  if (row?.may ?? true) return false;
-  return !pidsIn(context.dataDir).some((pid) =>
-    titleOf(pid).includes("walreceiver")
+  { timeoutMs }: { readonly timeoutMs: number },
+): Promise<void> {
+  await signalReload(context, timeoutMs);
+  const isGone = await pollUntil(() => {
+    const left = helpersAmong(listTitles(context.dataDir), "walreceiver");
+    for (const { pid } of left) sendSignal(pid, "SIGTERM");
+    return left.length === 0 || null;
+  }, { clock: context.clock, timeoutMs, everyMs: POLL_MS });
+  if (isGone) return;
+  throw new InstanceError(
+    "timeout",
+    `The walreceiver did not end within ${timeoutMs} ms: the disk or the machine may be stuck`,
   );
 }

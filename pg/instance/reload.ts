@@ -3,7 +3,7 @@ import { disableBadLines, findBadLines } from "./bad_lines.ts";
 import { InstanceError } from "./errors.ts";
 import { withoutPasswords } from "./hba_check.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
-import { findPostmaster } from "./postmaster.ts";
+import { requirePostmaster } from "./postmaster.ts";
 import { pingPostmaster } from "./probe.ts";
 
 const DEFAULT_RELOAD_TIMEOUT_MS = 5_000;
@@ -96,26 +96,19 @@ export async function reloadServer(
   } = {},
 ): Promise<string | null> {
   const timeoutMs = options.timeoutMs ?? DEFAULT_RELOAD_TIMEOUT_MS;
-  const postmaster = await findPostmaster(context);
-  if (postmaster === null) {
-    throw new InstanceError(
-      "no_connection",
-      `No PostgreSQL runs in "${context.dataDir}": start it`,
-    );
-  }
+  const { pid } = await requirePostmaster(context);
   if (options.settle === false) {
-    sendSignal(postmaster.pid, "SIGHUP");
+    sendSignal(pid, "SIGHUP");
     return null;
   }
+  // The new files may be what releases the lock that this query waits for, so the signal goes out in any case.
   const [before] = await context.connections.run<{ now: string }>(
     "control",
     "select pg_catalog.clock_timestamp()::pg_catalog.text as now",
     [],
     timeoutMs,
-  );
-  const { pid } = postmaster;
+  ).finally(() => sendSignal(pid, "SIGHUP"));
   const { now: since } = present(before, "answer");
-  sendSignal(pid, "SIGHUP");
   const ordered = { since, atMs: context.clock.nowMs(), pid, timeoutMs };
   const after = await lookAtOpenSession(context, ordered) ??
     await pollUntil(() => lookAtNewSession(context, ordered), {
@@ -136,4 +129,17 @@ export async function reloadServer(
     }: correct the rule`;
   if (options.of === "settings") return fault;
   throw new InstanceError("bad_setting", fault);
+}
+
+/** Reloads without a query. Resolves when the postmaster has read its files, whether they were valid or not (R37). */
+export async function signalReload(
+  context: InstanceContext,
+  timeoutMs: number,
+): Promise<void> {
+  sendSignal((await requirePostmaster(context)).pid, "SIGHUP");
+  if (await pingPostmaster(context, timeoutMs) === "answered") return;
+  throw new InstanceError(
+    "timeout",
+    `The postmaster in "${context.dataDir}" does not answer: see "${context.serverLog}"`,
+  );
 }

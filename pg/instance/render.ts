@@ -1,5 +1,9 @@
 import { join } from "node:path";
-import { pathExists, readTextFileIfExists } from "../../base/mod.ts";
+import {
+  type HostPort,
+  pathExists,
+  readTextFileIfExists,
+} from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import { replaceIfChanged, writeDurably, writeIfChanged } from "./files.ts";
 import { formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
@@ -8,6 +12,7 @@ import type { InstanceContext } from "./instance_context.ts";
 import type { ReplicationLogin } from "./login_types.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { reloadServer } from "./reload.ts";
+import { measureRetention, retentionSetting } from "./retention.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,
@@ -36,16 +41,26 @@ function escapePassField(value: string): string {
   return value.replaceAll(/([\\:])/g, "\\$1");
 }
 
-/** Writes the password file, which only the instance's user can read, and connects as that role from now on. */
+/**
+ * Writes the password file, which only the instance's user can read, and connects as that role from now on. The
+ * password is for one server alone, so a walreceiver with outdated settings can't log in at another (R12).
+ */
 export async function writePassFile(
   context: InstanceContext,
-  { replicationUser, replicationPassword: password }: ReplicationLogin,
+  { replicationUser, replicationPassword }: ReplicationLogin,
+  server: HostPort | null,
 ): Promise<boolean> {
   context.login.user = replicationUser;
-  const line = `*:*:*:${escapePassField(replicationUser)}:${
-    escapePassField(password)
-  }\n`;
-  return await writeIfChanged(context.passFile, line);
+  const fields = server &&
+    [
+      server.host,
+      String(server.port),
+      "*",
+      replicationUser,
+      replicationPassword,
+    ];
+  const text = fields ? `${fields.map(escapePassField).join(":")}\n` : "";
+  return await replaceIfChanged(context.passFile, text);
 }
 
 /** Backs up a file of an adopted directory, once. */
@@ -115,6 +130,7 @@ export async function writeParameters(
   const given = await userParametersFor(context, dataDir);
   const settings = new Map([
     ...DEFAULT_SETTINGS,
+    await retentionSetting(context),
     ...userSettings(given),
     ...fixedSettings(given),
     ...context.placeholders.settings,
@@ -123,6 +139,17 @@ export async function writeParameters(
   const text = `${OWNED_FILE_MARK}\n${formatSettings(settings)}`;
   const wrote = await writeIfChanged(path, text);
   return await includeParameters(dataDir) || wrote;
+}
+
+/** Fits the WAL that slots may keep to the disk, and reloads if that changes the files (R41). */
+export async function fitRetention(
+  context: InstanceContext,
+  neededBytes: number,
+): Promise<void> {
+  if (!await measureRetention(context, neededBytes)) return;
+  if (await writeParameters(context, context.dataDir)) {
+    await reloadServer(context, { settle: false });
+  }
 }
 
 /**
@@ -166,7 +193,7 @@ export async function renderServerFiles(
   const files = activeFiles(dataDir);
   const auto = join(dataDir, "postgresql.auto.conf");
   // Write the password first: a walreceiver needs it for the new upstream.
-  const isOtherLogin = await writePassFile(context, config);
+  const isOtherLogin = await writePassFile(context, config, config.upstream);
   const settings = ownedSettings(context, config);
   const hbaRules = config.hba === "open" ? rulesToOpen(context.rules) : [];
   const changed = [

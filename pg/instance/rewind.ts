@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import {
-  type HostPort,
   messageOf,
+  parseLsn,
   removeIfThere,
   syncPath,
 } from "../../base/mod.ts";
@@ -10,7 +10,6 @@ import { faultLines } from "./faults.ts";
 import { writeDurably } from "./files.ts";
 import { inspectDataDir, rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import type { ReplicationLogin } from "./login_types.ts";
 import { removeStaleFiles } from "./postmaster.ts";
 import { runCommand } from "./processes.ts";
 import {
@@ -19,17 +18,13 @@ import {
   writeStandbySignal,
 } from "./render.ts";
 import { conninfo, upstreamConninfo } from "./settings.ts";
-import type { PresentData, RewindResult } from "./types.ts";
-
-/** How to rewind. */
-export interface RewindOptions extends ReplicationLogin {
-  /** The source server. It must have run a checkpoint since its promotion (T17). */
-  readonly source: HostPort;
-  /** When to give up. */
-  readonly timeoutMs: number;
-  /** Gives up when aborted. */
-  readonly signal?: AbortSignal;
-}
+import type { PresentData, RewindOptions, RewindResult } from "./types.ts";
+import {
+  listWalFiles,
+  segmentOf,
+  segmentOfName,
+  walSegmentName,
+} from "./wal_segments.ts";
 
 /** R29: why this directory cannot be rewound; null when it can. */
 function hindrance(
@@ -99,21 +94,44 @@ export async function rewind(
   const why = hindrance(context, state);
   if (why !== null) return { kind: "failed", why };
   await removeStaleFiles(context);
-  await writePassFile(context, options);
+  await writePassFile(context, options, options.source);
   // T18: pg_rewind refuses a directory with a signal file where it must recover it first.
   await removeIfThere(join(dataDir, "standby.signal"));
   await syncPath(dataDir);
   try {
     if (!/^shut down/.test(state.controlState)) await recover(context, options);
-    const trial = await run(context, options, ["--dry-run"]);
+    const trial = await dryRun(context, options, state.segmentBytes);
     if (trial.code !== 0) {
       return { kind: "failed", why: faultLines(trial.said) };
     }
     if (/no rewind required/.test(trial.said)) return notBelieved();
-    return await change(context, options);
+    return await change(context, options, state.segmentBytes);
   } finally {
     await writeClosedFiles(context, dataDir);
     await writeStandbySignal(dataDir);
+  }
+}
+
+/** Each try fetches twice as many segments as the last. */
+const MAX_DRY_RUNS = 16;
+
+/** pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41). */
+async function dryRun(
+  context: InstanceContext,
+  options: RewindOptions,
+  segmentBytes: number,
+): Promise<{ code: number; said: string }> {
+  let formerName = "";
+  for (let tries = 0;; tries++) {
+    const result = await run(context, options, ["--dry-run"]);
+    const [, name] =
+      /could not open file ".*pg_wal\/([0-9A-F]{24})"/.exec(result.said) ?? [];
+    if (!name || name === formerName || tries === MAX_DRY_RUNS) return result;
+    formerName = name;
+    const missing = segmentOfName(name, segmentBytes);
+    for (let back = 0; back < 2 ** tries && back < missing; back++) {
+      if (!await options.restoreWal?.((missing - back) * segmentBytes)) break;
+    }
   }
 }
 
@@ -141,9 +159,35 @@ function notBelieved(): RewindResult {
   };
 }
 
+/**
+ * pg_rewind keeps the old timeline's segment at the fork, with the records that it has just undone. If the source has
+ * removed the new timeline's file of that segment, recovery would fall back on the old one, and replay them (T42).
+ */
+async function eraseDivergedWal(
+  dataDir: string,
+  said: string,
+  segmentBytes: number,
+): Promise<void> {
+  const [, at = "", timeline] =
+    /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
+  const forkLsn = parseLsn(at);
+  if (forkLsn === null) return;
+  const segment = segmentOf(forkLsn, segmentBytes);
+  const first = walSegmentName(Number(timeline), segment, segmentBytes);
+  const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
+  for (const name of await listWalFiles(dataDir, ofTimeline)) {
+    if (name < first) continue;
+    const path = join(dataDir, "pg_wal", name);
+    await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
+    await Deno.truncate(path, segmentBytes);
+    await syncPath(path);
+  }
+}
+
 async function change(
   context: InstanceContext,
   options: RewindOptions,
+  segmentBytes: number,
 ): Promise<RewindResult> {
   const { dataDir } = context;
   const marker = rewindMarker(dataDir);
@@ -151,6 +195,7 @@ async function change(
   await writeDurably(marker, control);
   const { code, said } = await run(context, options, []);
   if (code !== 0) return { kind: "failed", why: faultLines(said) };
+  await eraseDivergedWal(dataDir, said, segmentBytes);
   const isNeeded = !/no rewind required/.test(said);
   await writeClosedFiles(context, dataDir);
   await writeStandbySignal(dataDir);

@@ -96,7 +96,7 @@ testRewind(
         await writeRow(old, 4);
       });
       const { old, switchLsn } = pair;
-      const lost = await old.instance.countDiscardedWal(2, switchLsn);
+      const lost = await old.instance.countDiscardedWal(switchLsn);
       assertEquals(lost?.commits, 2);
       assert((lost?.bytes ?? 0) > 0);
       await assertRewinds(pair);
@@ -119,7 +119,7 @@ testRewind(
       const pair = await diverge(kit, (old) => old.instance.probe(LIMIT));
       const { old, switchLsn } = pair;
       assertEquals(
-        (await old.instance.countDiscardedWal(2, switchLsn))?.commits,
+        (await old.instance.countDiscardedWal(switchLsn))?.commits,
         0,
       );
       await assertRewinds(pair);
@@ -232,7 +232,7 @@ testRewind(
     }),
 );
 
-Deno.test("finishReceiving() ends a walreceiver that waits at the end of a timeline (T39)", () =>
+Deno.test("stopReceiving() ends a walreceiver that waits at the end of a timeline (T39)", () =>
   withKit(async (kit) => {
     const { old, next } = await diverge(kit, (one) => writeRow(one, 3));
     await old.instance.render(following(next, "a"));
@@ -241,10 +241,6 @@ Deno.test("finishReceiving() ends a walreceiver that waits at the end of a timel
       (await old.instance.observe(LIMIT)).receiver?.status;
     await untilInstance("it waits", async () => await receiver() === "waiting");
     await old.instance.render(STANDALONE);
-    await old.instance.reload();
-    await untilInstance(
-      "it is gone",
-      () => old.instance.finishReceiving(LIMIT),
-    );
+    await old.instance.stopReceiving(LIMIT);
     assertEquals(await receiver(), undefined);
   }));

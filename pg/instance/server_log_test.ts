@@ -15,7 +15,7 @@ async function chatter(
   to: number,
 ): Promise<void> {
   await made.instance.query(
-    `do $$ begin for i in ${from}..${to} loop
+    `do $$ begin set local log_min_messages = warning; for i in ${from}..${to} loop
        raise log 'line % %', i, repeat('x', 200); end loop; end $$`,
   );
 }

@@ -1,13 +1,22 @@
 import {
   cwdOf,
+  formatLsn,
+  type Lsn,
   pollUntil,
   readProcessStat,
   sendSignal,
 } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
-import { findPostmaster } from "./postmaster.ts";
+import { findPostmaster, requirePostmaster } from "./postmaster.ts";
 import { pidsIn, titleOf } from "./processes.ts";
+import { signalReload } from "./reload.ts";
+import {
+  CLIENT_ADDRESS,
+  clientsOf,
+  helpersAmong,
+  listTitles,
+} from "./titles.ts";
 
 const WAL_SENDERS_TIMEOUT_MS = 5_000;
 
@@ -20,9 +29,6 @@ export const ARCHIVE_SLOT = "pgraft_archive";
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS =
   /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
-
-/** A client's title has its address. The rest of it, role and database, may read like a helper's. */
-const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
 
 function isUnlistedHelper(title: string): boolean {
   return UNLISTED_HELPERS.test(title) && !CLIENT_ADDRESS.test(title);
@@ -111,6 +117,69 @@ export async function endSessions(
   return left;
 }
 
+/**
+ * R22 without a query (R37): reloads the closed pg_hba.conf, and ends every client's process. That includes
+ * walsenders and the agent's own sessions, which reconnect.
+ *
+ * @returns How many are left when the deadline has passed.
+ */
+export async function closeBySignals(
+  context: InstanceContext,
+  { timeoutMs }: { readonly timeoutMs: number },
+): Promise<number> {
+  const { dataDir, clock } = context;
+  await signalReload(context, timeoutMs);
+  let left = clientsOf(dataDir, (await requirePostmaster(context)).pid);
+  for (const { pid } of left) sendSignal(pid, "SIGTERM");
+  await pollUntil(() => {
+    left = left.filter(({ pid }) => cwdOf(pid) === dataDir);
+    return left.length === 0 || null;
+  }, { clock, timeoutMs, everyMs: INSTANCE_POLL_MS });
+  return left.length;
+}
+
+/** In SQL, about the startup process's row of `pg_stat_activity`: whether replay waits for sessions. */
+export const WAITS_FOR_SESSIONS =
+  "(wait_event_type = 'Lock' or wait_event ~ '^(RecoveryConflict|BufferPin|BufferCleanup)')";
+
+/**
+ * The holders of the lock that replay waits for; `pg_blocking_pids()` does not know the startup process. For a
+ * snapshot or a buffer, any session that has one may be the cause.
+ */
+const BLOCKERS = `
+select pid from pg_catalog.pg_stat_activity,
+  (select pid as startup, wait_event_type = 'Lock' as is_lock from pg_catalog.pg_stat_activity
+    where backend_type = 'startup' and ${WAITS_FOR_SESSIONS}) as replay
+where pid <> pg_catalog.pg_backend_pid() and backend_type in ('client backend', 'walsender') and datid is not null
+  and case when not is_lock then state <> 'idle' else pid in (
+    select held.pid from pg_catalog.pg_locks held join pg_catalog.pg_locks wanted using (database, relation)
+    where wanted.pid = startup and not wanted.granted) end`;
+
+/** Terminates the sessions that a standby's replay waits for (R40). Returns how many there were. */
+export async function endReplayBlockers(
+  context: InstanceContext,
+  { timeoutMs }: { readonly timeoutMs: number },
+): Promise<number> {
+  const { dataDir, connections } = context;
+  const { pid: postmaster } = await requirePostmaster(context);
+  const blockers = await connections.run<{ pid: number }>(
+    "work",
+    BLOCKERS,
+    [],
+    timeoutMs,
+  ).catch(() =>
+    clientsOf(dataDir, postmaster).filter(({ title }) =>
+      !/ (?:idle|streaming \S+)$/.test(title)
+    )
+  );
+  for (const { pid } of blockers) signalProcess(context, pid, "SIGTERM");
+  // The startup process sleeps for up to a second between two looks at them.
+  for (const { pid } of helpersAmong(listTitles(dataDir), "startup")) {
+    sendSignal(pid, "SIGHUP");
+  }
+  return blockers.length;
+}
+
 /** Whether a new backend turned out to be the agent's, a walsender or a worker. */
 function isOther(listed: readonly Listed[], pid: number): boolean {
   return listed.some((each) => each.pid === pid && !each.isSession);
@@ -162,13 +231,13 @@ interface Slot {
   readonly name: string;
   /** Its walsender; null while nobody uses it. */
   readonly pid: number | null;
-  /** Whether the slot is invalidated, temporary or logical. */
+  /** Whether the slot keeps no WAL, or is temporary or logical. */
   readonly isUseless: boolean;
 }
 
 /**
  * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
- * (T23). Drops pgraft's unwanted slots and terminates their walsenders.
+ * (T23). A new slot keeps WAL from the last checkpoint on (R41). Drops pgraft's unwanted slots and terminates their walsenders.
  */
 export async function reconcileSlots(
   context: InstanceContext,
@@ -185,11 +254,32 @@ export async function reconcileSlots(
     if (good.has(name)) continue;
     await context.connections.run(
       "work",
-      "select pg_catalog.pg_create_physical_replication_slot($1, false)",
+      "select pg_catalog.pg_create_physical_replication_slot($1, true)",
       [name],
       WAL_SENDERS_TIMEOUT_MS,
     );
   }
+}
+
+/**
+ * Lets slots that nobody streams from release the WAL that their members have. A member that must be rewound to this
+ * server later needs WAL from its last checkpoint, so that is kept too (R41).
+ */
+export async function advanceSlots(
+  context: InstanceContext,
+  positions: ReadonlyMap<string, Lsn>,
+): Promise<void> {
+  const lsns = [...positions].map(([name, lsn]) => [name, formatLsn(lsn)]);
+  await context.connections.run(
+    "work",
+    `select pg_catalog.pg_replication_slot_advance(slot_name, lsn) from (
+       select slot_name, restart_lsn, least(value::pg_catalog.pg_lsn, redo_lsn) as lsn
+       from pg_catalog.pg_replication_slots, pg_catalog.pg_control_checkpoint(), pg_catalog.json_each_text($1::pg_catalog.text::pg_catalog.json)
+       where slot_name = key and slot_type = 'physical' and not active and wal_status <> 'lost' offset 0) as slots
+     where restart_lsn < lsn`,
+    [JSON.stringify(Object.fromEntries(lsns))],
+    WAL_SENDERS_TIMEOUT_MS,
+  );
 }
 
 /** Lists the persistent physical slots, and any slot with one of the names. */
@@ -200,7 +290,7 @@ async function listSlots(
   return await context.connections.run<Slot>(
     "work",
     `select slot_name as name, active_pid as pid,
-         slot_type <> 'physical' or temporary or coalesce(wal_status, '') = 'lost' as "isUseless"
+         slot_type <> 'physical' or temporary or coalesce(wal_status, 'lost') = 'lost' as "isUseless"
        from pg_catalog.pg_replication_slots
       where (slot_type = 'physical' and not temporary) or slot_name = any (pg_catalog.string_to_array($1, ','))`,
     [names.join(",")],

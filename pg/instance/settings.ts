@@ -66,7 +66,7 @@ const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
     "restart_after_crash",
     "a primary that crashed must be granted anew before it opens",
   ],
-  ...["hot_standby", "hot_standby_feedback"].map((name): [string, string] => [
+  ...["hot_standby", "update_process_title"].map((name): [string, string] => [
     name,
     "pgraft needs it as it is to watch standbys",
   ]),
@@ -93,12 +93,10 @@ const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
     name,
     "recovery must reach the end of the log before a failover",
   ]),
-  ...[
-    "wal_receiver_status_interval",
-    "wal_retrieve_retry_interval",
-    "wal_receiver_timeout",
-    "wal_sender_timeout",
-  ].map((
+  ...["wal_receiver_timeout", "wal_sender_timeout"].map((
+    name,
+  ): [string, string] => [name, "it follows from the cluster's stall_timeout"]),
+  ...["wal_receiver_status_interval", "wal_retrieve_retry_interval"].map((
     name,
   ): [string, string] => [name, "the detection of failures is built on it"]),
 ]);
@@ -175,6 +173,8 @@ function standingSettings(
   return new Map([
     ["wal_level", given.get("wal_level") === "logical" ? "logical" : "replica"],
     ["hot_standby", "on"],
+    // R37
+    ["update_process_title", "on"],
     // pgraft parses PostgreSQL's English messages about its files.
     ["lc_messages", "C"],
     ["logging_collector", "off"],
@@ -241,10 +241,14 @@ export function conninfo(parts: Readonly<Record<string, string>>): string {
     .join(" ");
 }
 
+/** How long a clone or a rewind outlasts a silent network. */
+const TOOL_TIMEOUT_MS = 10_000;
+
 /** How this node reaches another PostgreSQL as its replication role. */
 export function upstreamConninfo(
   { options, passFile, login }: Login,
   upstream: Omit<UpstreamConnection, "slotName">,
+  timeoutMs = TOOL_TIMEOUT_MS,
 ): Record<string, string> {
   return {
     host: upstream.host,
@@ -255,8 +259,8 @@ export function upstreamConninfo(
     connect_timeout: "2",
     keepalives_idle: "2",
     keepalives_interval: "1",
-    keepalives_count: "3",
-    tcp_user_timeout: "3000",
+    // On Linux this also limits the unanswered keepalives.
+    tcp_user_timeout: String(timeoutMs),
     ...options.tls
       ? { sslmode: "verify-ca", sslrootcert: tlsPaths(options).ca }
       : {},
@@ -271,20 +275,7 @@ const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["wal_receiver_status_interval", "1s"],
   // T23
   ["wal_retrieve_retry_interval", "100ms"],
-  // The walreceiver pings an idle primary after half of this time.
-  ["wal_receiver_timeout", "1500ms"],
-  ["wal_sender_timeout", "10s"],
-  ["hot_standby_feedback", "off"],
   ["recovery_min_apply_delay", "0"],
-];
-
-/**
- * The default WAL retention: for the slots of absent members, and for pg_rewind, which needs WAL from the checkpoint
- * before the fork that recovery would otherwise recycle.
- */
-const RETENTION: readonly (readonly [string, string])[] = [
-  ["max_slot_wal_keep_size", "1GB"],
-  ["wal_keep_size", "256MB"],
 ];
 
 /** Every setting that is rendered for every server. */
@@ -292,44 +283,65 @@ export const OWNED_NAMES: readonly string[] = [
   "primary_conninfo",
   "primary_slot_name",
   "synchronous_standby_names",
+  "wal_receiver_timeout",
+  "wal_sender_timeout",
+  "hot_standby_feedback",
   ...STEADY_SETTINGS.map(([name]) => name),
 ];
 
 /** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
 export function ownedSettings(
-  context: Login,
+  context: Login & Pick<InstanceContext, "parameters">,
   config: ServerFileSettings,
 ): Map<string, string> {
-  const { upstream, slots = NO_SLOT_SETTINGS } = config;
+  const { upstream, stallTimeoutMs, slots = NO_SLOT_SETTINGS } = config;
+  const sendsFeedback = slots.sendsFeedback ||
+    TRUE.test(context.parameters.current.get("hot_standby_feedback") ?? "");
   const canSync = context.options.binaries.major >= SLOT_SYNC_MAJOR;
   // Only the worker that copies slots uses it. It is always there, because a change would end the stream.
   const database = canSync ? { dbname: "postgres" } : {};
   return new Map([
     [
       "primary_conninfo",
-      upstream === null
-        ? ""
-        : conninfo({ ...upstreamConninfo(context, upstream), ...database }),
+      upstream === null ? "" : conninfo({
+        ...upstreamConninfo(context, upstream, stallTimeoutMs),
+        ...database,
+      }),
     ],
     ["primary_slot_name", upstream?.slotName ?? ""],
     ["synchronous_standby_names", config.synchronousStandbyNames],
+    ["wal_receiver_timeout", showDuration(stallTimeoutMs)],
+    // The standby gives up first, so that its report decides (R40).
+    ["wal_sender_timeout", showDuration(2 * stallTimeoutMs)],
+    ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
     ...STEADY_SETTINGS,
     ...canSync ? slotParameters(slots) : [],
   ]);
 }
 
+/** PostgreSQL's spellings of a true value. */
+const TRUE = /^(?:on|t|tr|tru|true|y|ye|yes|1)$/i;
+
+/** A duration as PostgreSQL shows it: in the largest unit that divides it. */
+function showDuration(ms: number): string {
+  const units = [[3_600_000, "h"], [60_000, "min"], [1000, "s"]] as const;
+  const [size, unit] = units.find(([size]) => ms % size === 0) ?? [1, "ms"];
+  return `${ms / size}${unit}`;
+}
+
 function slotParameters(slots: SlotSettings): [string, string][] {
   return [
-    ["hot_standby_feedback", slots.sendsFeedback ? "on" : "off"],
     ["sync_replication_slots", slots.syncs ? "on" : "off"],
     ["synchronized_standby_slots", slots.standbySlots],
   ];
 }
 
-/** Defaults that users may override. An unfinished login holds a connection slot. */
+/** Defaults that users may override. */
 export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
+  // An unfinished login holds a connection slot.
   ["authentication_timeout", "10s"],
-  ...RETENTION,
+  // pg_rewind needs WAL from the checkpoint before the fork, which a later checkpoint would recycle.
+  ["wal_keep_size", "256MB"],
 ];
 
 /** The users' parameters that are theirs to set. */

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { endOfLifeWarning, syncRaceFixedIn } from "./binaries.ts";
-import { crc32c } from "./control_file.ts";
+import { crc32c } from "./crc32c.ts";
 import {
   configuredLimits,
   conninfo,

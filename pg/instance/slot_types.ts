@@ -1,10 +1,11 @@
+import type { Lsn } from "../../base/mod.ts";
 import type { FailoverSlot } from "../cluster/mod.ts";
 
 /** The replication slots of a running server. */
 export interface SlotObservation {
   /** Physical slots that can be streamed from. */
   readonly slots: readonly string[];
-  /** Those of them that keep WAL while nobody streams from them. */
+  /** Those of them that hold back vacuum while nobody streams from them. */
   readonly idleSlots: readonly string[];
   /** Logical slots with `failover = true`; none before PostgreSQL 17. */
   readonly failoverSlots: readonly FailoverSlot[];
@@ -18,6 +19,8 @@ export interface SlotObservation {
 export interface SlotAccess {
   /** Creates missing slots, and drops pgraft's unwanted ones with their walsenders. */
   setSlots(wanted: readonly string[]): Promise<void>;
+  /** Moves unused slots forward to their members' positions, but not beyond the last checkpoint. */
+  advanceSlots(positions: ReadonlyMap<string, Lsn>): Promise<void>;
   /** Drops a slot, and terminates its reader. */
   dropSlot(name: string): Promise<void>;
   /** Signals one of the server's processes, unless it has exited. */

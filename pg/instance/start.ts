@@ -8,7 +8,7 @@ import {
 } from "../../base/mod.ts";
 import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
 import { diskFreeBytes } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { InstanceError, isLocked } from "./errors.ts";
 import { lastLines } from "./faults.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
@@ -175,6 +175,7 @@ async function tryOnce(
     await context.connections.run("control", "select 1", [], TRY_TIMEOUT_MS);
     return "ready";
   } catch (error) {
+    if (isLocked(error)) return "ready";
     if (error instanceof InstanceError && error.code !== "query_failed") {
       return null;
     }

@@ -8,6 +8,7 @@ import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
 import type { SlotAccess, SlotObservation } from "./slot_types.ts";
 import type { ServerStopOptions } from "./stop_types.ts";
 import type { UpgradeMark } from "./upgrade_mark.ts";
+import type { WalFile } from "./wal_segments.ts";
 
 /** Logs a message. */
 export type InstanceLog = (
@@ -109,6 +110,8 @@ export interface ServerFileSettings extends ReplicationLogin {
   readonly synchronousStandbyNames: string;
   /** Whether clients get in (R22). */
   readonly hba: "closed" | "open";
+  /** How long a stream outlasts a silent peer (R39). */
+  readonly stallTimeoutMs: number;
   /** What failover slots need; absent for nothing. */
   readonly slots?: SlotSettings;
 }
@@ -171,6 +174,8 @@ export interface ServerObservation extends SlotObservation {
   readonly receiver: ReceiverView | null;
   /** R13: whether the startup process waits for more WAL. */
   readonly startupWaits: boolean;
+  /** Whether replay waits for sessions that conflict with it. */
+  readonly isReplayBlocked: boolean;
   /** The startup process; null on a primary. */
   readonly startupPid: number | null;
   /** Whether somebody has paused replay. */
@@ -185,6 +190,11 @@ export interface ServerObservation extends SlotObservation {
   readonly sessions: number;
   /** Sessions that wait for standbys to confirm. */
   readonly syncWaiters: number;
+  /** The enabled subscriptions that confirm rows to their publisher before a standby has them (T40). */
+  readonly unsafeSubscriptions: readonly {
+    readonly name: string;
+    readonly database: string;
+  }[];
   /** The owned settings as the server has them. */
   readonly settings: ReadonlyMap<string, string>;
   /** R27: those that differ from what was rendered last; also between a rendering and its reload. */
@@ -209,10 +219,48 @@ export interface ConfigurationView {
   readonly fault: string | null;
 }
 
+/** A server as its files and processes show it. */
+export interface OutsideView {
+  /** `cold` is a recovery with `hot_standby` off (T30). */
+  readonly state: "starting" | "cold" | "standby" | "primary" | "stopping";
+  /** Null without a walreceiver. `flushLsn` is null until it streams. */
+  readonly receiver: { readonly flushLsn: Lsn | null } | null;
+  /** The WAL segment that is being replayed; null for none. */
+  readonly replaying: { readonly startLsn: Lsn; readonly endLsn: Lsn } | null;
+  /** Whether replay waits for sessions. */
+  readonly isReplayBlocked: boolean;
+  /** The timeline of the last checkpoint. */
+  readonly timeline: number;
+}
+
+/** Where the whole records in `pg_wal` end. */
+export interface FoundWalEnd {
+  readonly lsn: Lsn;
+  readonly timeline: number;
+  /** Whether recovery needs WAL beyond this before the data is consistent. */
+  readonly isShort: boolean;
+}
+
+/** What is known before the search. */
+export interface WalEndQuestion {
+  /** Names the run of the server and the content of its directory. A search goes on only under the same name. */
+  readonly run: string;
+  /** How far the running server has replayed; null if unknown. */
+  readonly replayLsn: Lsn | null;
+}
+
+/** The size and commit count of a WAL range. */
+export interface WalCount {
+  /** The length of all records. */
+  bytes: number;
+  commits: number;
+}
+
 /** What the write probe found (R9). */
 export type ProbeResult =
   | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number }
   | { readonly kind: "alive"; readonly why: string }
+  | { readonly kind: "locked"; readonly why: string }
   | { readonly kind: "hung"; readonly why: string }
   | { readonly kind: "refused"; readonly why: string }
   | { readonly kind: "gone"; readonly why: string };
@@ -229,6 +277,8 @@ export interface CloneOptions extends ReplicationLogin {
    * @default {"pgraft_clone"}
    */
   readonly applicationName?: string;
+  /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
+  readonly slotName?: string;
   /** Whether the former data is kept beside, as `.old`, until `dropOld()`; else it goes first. */
   readonly keepOld: boolean;
   /**
@@ -253,13 +303,35 @@ export interface CloneOptions extends ReplicationLogin {
   ) => AsyncIterable<Uint8Array>;
 }
 
+/** How to rewind. */
+export interface RewindOptions extends ReplicationLogin {
+  /** The source server. It must have run a checkpoint since its promotion (T17). */
+  readonly source: HostPort;
+  /** When to give up. */
+  readonly timeoutMs: number;
+  /** Gives up when aborted. */
+  readonly signal?: AbortSignal;
+  /** Copies the archived segment that has an LSN into `pg_wal`. Returns false if there is none. */
+  readonly restoreWal?: (lsn: Lsn) => Promise<boolean>;
+}
+
 /** How a rewind ended. */
 export type RewindResult =
   | { readonly kind: "done" }
   | { readonly kind: "failed"; readonly why: string };
 
+/** When a guard stops PostgreSQL. */
+export interface GuardOptions {
+  /** How long after the agent's death. */
+  readonly graceMs: number;
+  /** If set, also after five or six such periods without a heartbeat. */
+  readonly heartbeatMs?: number;
+}
+
 /** A guard process started by {@linkcode Instance.startGuard}. */
 export interface Guard {
+  /** Shows that the agent still runs. */
+  beat(): void;
   /** Ends the guard; PostgreSQL stays. */
   release(): Promise<void>;
 }
@@ -351,20 +423,26 @@ export interface Instance extends ClientAccess, SlotAccess {
       readonly of?: "settings";
     },
   ): Promise<string | null>;
-  /** Terminates a walreceiver that only waits (T39). Returns whether none is left, and none starts (T13). */
-  finishReceiving(options: Timeout): Promise<boolean>;
+  /** After files without an upstream were rendered: resolves when nothing more is received (R12). Needs no SQL. */
+  stopReceiving(options: Timeout): Promise<void>;
   /** The postmaster that runs in the data directory, whoever started it. */
   postmaster(): Promise<Postmaster | null>;
   /** Resolves with true when the postmaster exits; with false at once if it cannot be watched. */
   waitForPostmasterExit(pid: number): Promise<boolean>;
   /** R23: whether processes have their working directory in the data directory. */
   isOccupied(): Promise<boolean>;
-  /** Whether a server that answers late is only short of processor time. */
-  isStarved(): Promise<boolean>;
   /** Kills those processes if there is no postmaster. Do not call it during a start. */
   endOrphans(): Promise<void>;
   /** Observes the server with one query. */
   observe(options: Timeout): Promise<ServerObservation>;
+  /** Looks at the server's files and processes; null before its start has come far enough (R37). */
+  viewFromOutside(postmaster: number): Promise<OutsideView | null>;
+  /** Finds the end of WAL in the files, a part at a time (R37). */
+  findWalEnd(question: WalEndQuestion): Promise<FoundWalEnd | "reading" | null>;
+  /** Puts a segment from the archive into `pg_wal` (R41). */
+  putWalFile(file: WalFile): Promise<void>;
+  /** Fits the WAL that slots may keep to the disk, and to the lag of the standbys that commits depend on (R41). */
+  fitRetention(neededBytes: number): Promise<void>;
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
   query<T>(
     text: string,
@@ -396,6 +474,10 @@ export interface Instance extends ClientAccess, SlotAccess {
   settingsToLower(): Promise<string[]>;
   /** R22: ends all sessions but ours and walsenders; returns how many are left. */
   endSessions(options: Timeout): Promise<number>;
+  /** R22 without SQL: reloads and ends all sessions, also ours and walsenders; returns how many are left. */
+  closeBySignals(options: Timeout): Promise<number>;
+  /** R40: ends the sessions that replay waits for; returns how many there were. */
+  endReplayBlockers(options: Timeout): Promise<number>;
   /** Ends the walsenders of these application names. */
   endWalSenders(names: readonly string[]): Promise<void>;
   /** Writes new user parameters; returns whether the files changed. The caller reloads. */
@@ -444,24 +526,15 @@ export interface Instance extends ClientAccess, SlotAccess {
   /** Removes the old data that a clone set aside. */
   dropOld(): Promise<void>;
   /** Rewinds to the source's history (R29). */
-  rewind(
-    options: ReplicationLogin & {
-      readonly source: HostPort;
-      readonly timeoutMs: number;
-      readonly signal?: AbortSignal;
-    },
-  ): Promise<RewindResult>;
+  rewind(options: RewindOptions): Promise<RewindResult>;
   /** Counts the WAL that a rewind or clone discards; null if that is not possible (R29). */
-  countDiscardedWal(
-    timeline: number,
-    from: Lsn,
-  ): Promise<{ readonly bytes: number; readonly commits: number } | null>;
+  countDiscardedWal(fromLsn: Lsn): Promise<WalCount | null>;
   /** Renames the data directory; returns its new path. */
   moveAside(suffix: string): Promise<string>;
   /** Deletes the data of a stopped server. */
   removeData(): Promise<void>;
   /** R8: starts the guard, which takes over from any earlier one. */
-  startGuard(options: { readonly graceMs: number }): Promise<Guard>;
+  startGuard(options: GuardOptions): Promise<Guard>;
   /** Writes which copy the data directory is; the mark goes wherever the data goes (R3). */
   writeMark(mark: string): Promise<void>;
   /** Reads the copy mark; null if there is none. */

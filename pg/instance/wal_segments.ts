@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import type { Lsn } from "../../base/mod.ts";
+import { writeDurably } from "./files.ts";
 
 /** The number of the WAL segment that holds an LSN. */
 export function segmentOf(lsn: Lsn, segmentBytes: number): number {
@@ -44,4 +45,18 @@ export async function listWalFiles(
     if (pattern.test(name)) names.push(name);
   }
   return names.sort();
+}
+
+/** A whole segment. */
+export interface WalFile {
+  readonly name: string;
+  readonly bytes: Uint8Array;
+}
+
+/** Puts a segment into `pg_wal`. A crash leaves it whole or not at all. */
+export async function putWalFile(
+  { dataDir }: { readonly dataDir: string },
+  { name, bytes }: WalFile,
+): Promise<void> {
+  await writeDurably(join(dataDir, "pg_wal", name), bytes);
 }

@@ -43,7 +43,7 @@ export function decideActiveEpoch(
   const findings = findLackedSlots(state, input);
   const command = switchover(state, phase, input) ??
     (state.paused ? null : ruleChange(state, phase, input, findings)) ??
-    decideRemoval(state, input);
+    decideRemoval(state, input) ?? decideFlushed(state, phase, input);
   return { command, findings };
 }
 
@@ -105,6 +105,25 @@ function reportOfPrimary(
   return primary?.epoch === epoch ? primary : null;
 }
 
+/** How often the position that k standbys have flushed is committed. */
+const FLUSHED_INTERVAL_MS = 3000;
+
+/** Commits how far k standbys have flushed, so that copies which lose WAL later can't win unnoticed (R38). */
+function decideFlushed(
+  state: ClusterState,
+  { kind, epoch }: ActivePhase,
+  input: PolicyInput,
+): ClusterCommand | null {
+  const { flushed, rules } = state;
+  const lsn = reportOfPrimary(state, input)?.confirmedLsn ?? 0;
+  if (kind !== "open" || lsn === 0) return null;
+  if (rules.some(({ required }) => required === 0)) return null;
+  const isDue = flushed?.epoch !== epoch ||
+    lsn > flushed.lsn &&
+      Math.abs(input.wallMs - flushed.atMs) >= FLUSHED_INTERVAL_MS;
+  return isDue ? { type: "flushed", epoch, lsn, atMs: input.wallMs } : null;
+}
+
 /** Adjusts the sync rule to the membership, one change at a time (R18). */
 function ruleChange(
   state: ClusterState,
@@ -116,7 +135,9 @@ function ruleChange(
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return null;
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && isMet(rule, primary)) return null;
+  if (isRuleChanging(state) && !primary.isBlind && isMet(rule, primary)) {
+    return null;
+  }
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { type: "count", id: newcomer.id };
   const wanted = wantedRule(state, rule, primary, input, findings);
@@ -152,11 +173,12 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
 }
 
 function isCaughtUp(primary: PrimaryReport, copy: Copy): boolean {
-  return primary.standbys.some((standby) =>
-    standby.copy.id === copy.id &&
-    standby.copy.incarnation === copy.incarnation && standby.streaming &&
-    primary.flushLsn - standby.flushLsn <= CAUGHT_UP_BYTES
-  );
+  return !primary.isBlind &&
+    primary.standbys.some((standby) =>
+      standby.copy.id === copy.id &&
+      standby.copy.incarnation === copy.incarnation && standby.streaming &&
+      primary.flushLsn - standby.flushLsn <= CAUGHT_UP_BYTES
+    );
 }
 
 function wantedRule(
@@ -230,8 +252,15 @@ function isUnheard(
 function isLost(
   copy: Copy,
   primary: PrimaryReport,
-  { observations, settings }: PolicyInput,
+  input: PolicyInput,
 ): boolean {
+  const { observations, settings } = input;
+  // The commit that waits may hold the very lock that blinds the primary's agent (R37).
+  if (primary.isBlind) {
+    const following = observations.get(copy.id)?.report?.following;
+    return isUnheard(copy.id, input) || !following ||
+      following.unreachedMs >= settings.electionTimeoutMs;
+  }
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
   const isGone = observations.get(copy.id)?.agent === "gone";

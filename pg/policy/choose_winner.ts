@@ -7,6 +7,7 @@ import {
   type Coverage,
   type DataMember,
   type EpochEndReason,
+  isBelowFlushed,
   isSameCopy,
   type Lsn,
   type MemberId,
@@ -24,6 +25,10 @@ export interface SealedMember {
   readonly position: Position;
   readonly replayLsn: Lsn;
   readonly isAlive: boolean;
+  /** Whether its PostgreSQL accepts sessions as a standby. */
+  readonly isRunning: boolean;
+  /** Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length. */
+  readonly isShutDown: boolean;
   /** Whether no client can log in on this member. */
   readonly refusesLogins: boolean;
   /** How many failover slots it could serve. */
@@ -40,37 +45,52 @@ const LASTING_REASONS: readonly EpochEndReason[] = [
   "disk_full",
   "crash_loop",
   "takeover_failed",
+  "unreachable",
+  "requested",
+  "forced",
 ];
 
 /**
- * The sealed members to choose the winner from. Dead members, and a primary that just had a persistent failure, are
- * left out if the others cover every sync rule. WAL that only they hold was never acknowledged (R2), and otherwise
- * the cluster could wait for them, or see them fail again, for ever.
+ * The sealed members to choose the winner from. Dead members, members in crash recovery, and a primary that just had
+ * a persistent failure are left out if the others cover every sync rule. WAL that only they hold was never
+ * acknowledged (R2), and otherwise the cluster could wait for them, or see them fail again, for ever.
  */
 export function selectCandidates(
   state: ClusterState,
   phase: SealingPhase,
   all: readonly SealedMember[],
-  blank: readonly SealedAt[],
+  others: readonly SealedAt[],
   coverage: Coverage,
 ): readonly SealedMember[] {
   const alive = all.filter(({ isAlive }) => isAlive);
   const failed = failedOf(state, phase);
   const sound = alive.filter(({ member }) => member.id !== failed);
+  const choices = coverage === "covered"
+    ? [sound.filter(isReady), sound, alive.filter(isReady), alive]
+    : [alive];
   const suffices = (some: readonly SealedMember[]): boolean =>
     bringsWinner(state, some, coverage) &&
     (coverage !== "covered" ||
-      uncoveredRules(state, [...some.map(toSealedAt), ...blank]).length === 0);
-  return [sound, alive].find(suffices) ?? all;
+      uncoveredRules(state, [...some.map(toSealedAt), ...others]).length ===
+            0 &&
+        some.some(({ position }) => !isBelowFlushed(state, position)));
+  return choices.find(suffices) ?? all;
 }
 
-/** The primary that just had a persistent failure; 0 for none. */
-function failedOf(
-  { history }: ClusterState,
-  { epoch, attempt }: SealingPhase,
-): MemberId {
-  const record = history.find((one) => one.epoch === epoch);
-  const isLasting = attempt.kind === "automatic" && record !== undefined &&
+/** Whether a member can take over without a recovery first. */
+export function isReady({ isRunning, isShutDown }: SealedMember): boolean {
+  return isRunning || isShutDown;
+}
+
+/** The member that an operator has named, or that restarts; null for none. */
+export function targetOf({ attempt }: SealingPhase): MemberId | null {
+  return attempt.kind === "automatic" ? null : attempt.target;
+}
+
+/** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
+function failedOf({ history }: ClusterState, phase: SealingPhase): MemberId {
+  const record = history.find((one) => one.epoch === phase.epoch);
+  const isLasting = record !== undefined && record.from !== targetOf(phase) &&
     LASTING_REASONS.includes(record.reason);
   return isLasting ? record.from : 0;
 }
@@ -124,8 +144,14 @@ export function mayWin(
   coverage: Coverage,
 ): boolean {
   const isEntered = isSameCopy(copyOf(state, member.id), copy);
-  return isAlive && !member.tags.nofailover && !member.maintenance &&
-    !member.leaving && (isEntered || coverage === "forced");
+  return isAlive && isEligible(member) && (isEntered || coverage === "forced");
+}
+
+/** Whether the operator lets a member become primary. */
+export function isEligible(
+  { tags, maintenance, leaving }: DataMember,
+): boolean {
+  return !tags.nofailover && !maintenance && !leaving;
 }
 
 /** A replay backlog up to this size takes negligible time. */
@@ -133,7 +159,7 @@ const READY_BYTES = 1 << 24;
 
 /**
  * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
- * admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the previous
+ * runs and admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the previous
  * primary (R16).
  */
 export function chooseWinner(
@@ -144,14 +170,22 @@ export function chooseWinner(
   const { attempt } = phase;
   const failed = failedOf(state, phase);
   const old = newestGrant(state)?.winner ?? null;
-  const target = attempt.kind === "automatic" ? null : attempt.target;
+  const target = targetOf(phase);
   const isMove = attempt.kind === "planned";
   const rank = (
-    { member, copy, position, replayLsn, refusesLogins, logicalSlots }:
-      SealedMember,
+    {
+      member,
+      copy,
+      position,
+      replayLsn,
+      isRunning,
+      refusesLogins,
+      logicalSlots,
+    }: SealedMember,
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,
+    isRunning ? 1 : 0,
     refusesLogins ? 0 : 1,
     // In a switchover, the old primary wins only if no other member can.
     isMove && isSameCopy(copy, old) ? 0 : 1,

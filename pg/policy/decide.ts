@@ -1,6 +1,8 @@
 import {
   type ClusterPhase,
   type ClusterState,
+  currentPrimary,
+  describePatience,
   newestEpoch,
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
@@ -69,11 +71,19 @@ function decideWithPrimary(
     const { command, findings } = decideActiveEpoch(state, phase, input);
     const text = assessment.why;
     const own = { member: null, code: assessment.kind, text };
+    const patience = describePatience(state, input.wallMs);
+    if (patience) {
+      findings.push({ member: null, code: "patient", text: patience });
+    }
     return { command, findings: [own, ...findings] };
   }
   const { reason, detail, lostMs } = assessment;
   const finding: PolicyFinding = { member: null, code: reason, text: detail };
-  if (state.paused) {
+  const primary = currentPrimary(state)?.id ?? 0;
+  // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
+  const isRestart = reason === "restart" ||
+    state.paused && reason === "postmaster_gone";
+  if (state.paused && !isRestart) {
     return { command: null, findings: [finding, ...paused().findings] };
   }
   if (isLooping(state, input)) {
@@ -86,7 +96,9 @@ function decideWithPrimary(
       type: "attempt",
       epoch: newestEpoch(state) + 1,
       expected: { kind: phase.kind, epoch: phase.epoch },
-      attempt: { kind: "automatic" },
+      attempt: isRestart
+        ? { kind: "restart", target: primary }
+        : { kind: "automatic" },
       reason,
       detail,
       lostAtMs: Math.round(input.wallMs - lostMs),

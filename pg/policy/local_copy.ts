@@ -1,13 +1,17 @@
+import type { Lsn } from "../../base/mod.ts";
 import {
   type ClusterPhase,
   type ClusterState,
   type Copy,
   copyOf,
+  type Epoch,
   type Grant,
   grantOf,
   hasLeftRules,
   isSameCopy,
   type MemberId,
+  type Position,
+  positionOf,
   slotName,
   type Timeline,
 } from "../cluster/mod.ts";
@@ -25,6 +29,9 @@ export interface ActiveEpoch {
 
 /** The step of a primary that serves clients, or of a standby that streams. */
 export const HEALTHY_IDLE: AgentStep = { kind: "idle", isHealthy: true };
+
+/** What a member does whose end of WAL is not known yet. */
+export const READING_WAL = "Reading the local WAL to find its end";
 
 /** The active epoch if it was granted to the local copy; otherwise null. */
 export function localEpoch(
@@ -78,7 +85,7 @@ export function isRegisteredCopy(
 /**
  * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
  */
-export const UNGRANTED = -1;
+export const UNGRANTED: Epoch = -1;
 
 /** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
 export function markDataUngranted(
@@ -137,4 +144,29 @@ export function planSlots(
   const isThere = wanted.length === slots.length &&
     wanted.every((name) => slots.includes(name));
   return isThere ? null : { kind: "set_slots", wanted };
+}
+
+/** Where the copy's WAL ends, to the last whole record; null while that is not known (R13, R14). */
+export function knownPosition(
+  state: ClusterState,
+  view: LocalView,
+): Position | null {
+  const end = knownEnd(view);
+  return end === null || isUngrantedTimeline(state, view, end.timeline)
+    ? null
+    : positionOf(state, view.saved.epoch, end.lsn);
+}
+
+/** A copy that can't become consistent with its own WAL, or does not start, has no data to count on. */
+export function knownEnd(
+  { server, saved, failedStarts }: LocalView,
+): { readonly lsn: Lsn; readonly timeline: Timeline } | null {
+  if (server.kind === "standby") {
+    const { isEndKnown, endLsn: lsn, timeline } = server;
+    return isEndKnown ? { lsn, timeline } : null;
+  }
+  if (server.kind !== "stopped" && server.kind !== "starting") return null;
+  const { end } = server;
+  const isUsable = saved.rewound === 0 && failedStarts === 0 && !end?.isShort;
+  return end && isUsable ? end : null;
 }

@@ -7,11 +7,12 @@
 export * from "./checkpointing.ts";
 export * from "./decide.ts";
 export * from "./explain.ts";
-export { hasData } from "./local_copy.ts";
+export { isEligible } from "./choose_winner.ts";
+export { hasData, UNGRANTED } from "./local_copy.ts";
 export * from "./full_disk.ts";
 export * from "./logical_slots.ts";
 export { verifierFingerprint } from "./logins.ts";
-export { plan } from "./plan.ts";
+export { mayStartUnconfirmed, plan } from "./plan.ts";
 export * from "./planned_stop.ts";
 export { isSealed } from "./plan_sealing.ts";
 export { assessPrimary, type PrimaryAssessment } from "./primary_failure.ts";

@@ -6,7 +6,7 @@ import {
   isSameCopy,
   newestGrant,
 } from "../cluster/mod.ts";
-import { idle, localCopy, stopBrokenServer } from "./local_copy.ts";
+import { hasData, idle, localCopy, stopBrokenServer } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { planSealing } from "./plan_sealing.ts";
@@ -52,6 +52,18 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
+}
+
+/**
+ * Whether PostgreSQL may start before the state is confirmed. A closed standby without an upstream confirms nothing,
+ * whatever the cluster has decided meanwhile (R15, R25).
+ */
+export function mayStartUnconfirmed(
+  state: ClusterState,
+  view: LocalView,
+): boolean {
+  return view.server.kind === "stopped" && hasData(state, view) &&
+    state.members.get(view.id)?.stopped !== true;
 }
 
 /** A standby that disconnects next syncs one file for both. It reports nothing as sealed before that (R12). */

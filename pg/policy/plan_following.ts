@@ -2,14 +2,16 @@ import {
   type ClusterState,
   type Copy,
   copyOf,
-  type Epoch,
+  formatPosition,
+  grantOf,
   hasCopy,
-  type HistoryRelation,
+  hasLostOwnWal,
+  holdsLostWal,
   isBeyondBranch,
   type Lsn,
+  mayBeAcknowledged,
   type MemberId,
   newestRule,
-  positionOf,
   relationTo,
   slotName,
 } from "../cluster/mod.ts";
@@ -20,14 +22,15 @@ import {
   idle,
   isRegisteredCopy,
   isUngrantedTimeline,
+  knownPosition,
   markDataUngranted,
   planSlots,
+  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
 import { planLogins } from "./logins.ts";
-import { isEndKnown, standbyEndLsn } from "./plan_sealing.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, StandbyServer } from "./view.ts";
+import type { AgentStep, DivergedWal } from "./steps.ts";
+import type { LocalView, ServerView, StandbyServer } from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
 export function planFollowing(
@@ -42,14 +45,13 @@ export function planFollowing(
   if (view.mustClone && mayClone) {
     return planClone(state, active, view);
   }
+  const kept = planKeeping(state, active, view);
+  if (kept) return kept;
   const { server } = view;
   switch (server.kind) {
     case "starting":
-      return planStarting(state, active, view);
+      return planStarting(state, active, view, server);
     case "hung":
-      return mayOnlyBeSlow(active, server)
-        ? idle("Waiting for PostgreSQL to answer")
-        : stopBrokenServer(server);
     case "leftovers":
       return stopBrokenServer(server);
     case "primary": {
@@ -66,6 +68,34 @@ export function planFollowing(
     case "standby":
       return planStandby(state, active, view, server);
   }
+}
+
+/** A copy with WAL that its primary had lost is neither rewound nor cloned. It runs closed, if it can (R38). */
+function planKeeping(
+  state: ClusterState,
+  { phase: { epoch } }: ActiveEpoch,
+  view: LocalView,
+): AgentStep | null {
+  const { id, server, saved, rendered } = view;
+  // A copy that does not start has no position, but its WAL may be the only one.
+  const position = server.kind === "stopped" && isDamaged(view)
+    ? knownPosition(state, { ...view, failedStarts: 0 })
+    : server.kind === "standby" && saved.upstream === null
+    ? knownPosition(state, view)
+    : null;
+  if (position === null || !holdsLostWal(state, position, epoch)) return null;
+  if (server.kind === "standby" && rendered.hba !== "closed") {
+    return { kind: "close" };
+  }
+  return {
+    kind: "keep",
+    why:
+      `Its WAL reaches ${formatPosition(position)}, beyond what node ${
+        grantOf(state, position.epoch)?.winner.id
+      } had left of the WAL that it wrote. That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. ` +
+      `Save what you need over its local socket, then run pgraft ctl reinit ${id}. ` +
+      `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${id} --allow-data-loss`,
+  };
 }
 
 /** How long a stopped member leaves a shared machine or disk to a takeover that does not need it. */
@@ -86,19 +116,11 @@ function mayStartLater(
   return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
 }
 
-/** How long a standby may fail to respond to its agent while a primary is open. */
-export const HUNG_PATIENCE_MS = 10_000;
+/** How long a rewound copy may make no progress towards consistency before it is cloned. */
+const REWOUND_STILL_MS = 60_000;
 
-/**
- * Whether a standby may be slow rather than hung, as under heavy load. Crash recovery would cost more than waiting,
- * and on both standbys at once it would block the primary's writes. Before the epoch opens there is no time to wait.
- */
-function mayOnlyBeSlow(
-  { phase }: ActiveEpoch,
-  { silentMs = Infinity }: Extract<LocalView["server"], { kind: "hung" }>,
-): boolean {
-  return phase.kind === "open" && silentMs < HUNG_PATIENCE_MS;
-}
+/** How long a start may make no progress before it is repeated. Syncing a large directory shows none. */
+const START_STILL_MS = 1_800_000;
 
 /**
  * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data
@@ -108,14 +130,49 @@ function planStarting(
   state: ClusterState,
   active: ActiveEpoch,
   view: LocalView,
+  { end, replayLsn }: Extract<ServerView, { kind: "starting" }>,
 ): AgentStep {
-  const { saved, rendered } = view;
+  const { saved, rendered, stillMs } = view;
   const { phase: { epoch }, grant: { winner } } = active;
-  if (saved.rewound === 0) return idle("PostgreSQL starts");
+  if (saved.rewound === 0) {
+    if (end?.isShort) return planClone(state, active, view);
+    return stillMs < START_STILL_MS ? idle("PostgreSQL starts") : {
+      kind: "stop",
+      mode: "immediate",
+      why: "Its start has made no progress for half an hour",
+    };
+  }
   if (saved.rewound !== epoch) return planClone(state, active, view);
-  return saved.upstream === null || rendered.upstream === null
-    ? { kind: "recover_from", epoch, upstream: winner.id }
+  if (saved.upstream === null || rendered.upstream === null) {
+    return { kind: "recover_from", epoch, upstream: winner.id };
+  }
+  const gap = end?.isShort
+    ? planGap(state, active, view, end.lsn, replayLsn ?? 0)
+    : null;
+  if (gap) return gap;
+  return end?.isShort && replayLsn !== undefined && stillMs >= REWOUND_STILL_MS
+    ? planClone(state, active, view)
     : idle("Recovering after the rewind");
+}
+
+/** How far WAL from the archive may be ahead of replay. It bounds the disk space. */
+const FETCH_AHEAD_BYTES = 128 << 20;
+
+/** If the upstream has removed the WAL that comes next, takes it from the archive, or else clones (R41). */
+function planGap(
+  state: ClusterState,
+  active: ActiveEpoch,
+  view: LocalView,
+  endLsn: Lsn,
+  replayLsn: Lsn,
+): AgentStep | null {
+  const { upstreamOldestLsn: toLsn, mayFetchWal } = view;
+  const { phase: { epoch }, grant } = active;
+  if (toLsn === null || endLsn >= toLsn || !grant.promoted) return null;
+  if (!mayFetchWal) return planClone(state, active, view);
+  return replayLsn === 0 || endLsn - replayLsn < FETCH_AHEAD_BYTES
+    ? { kind: "fetch_wal", epoch, fromLsn: endLsn, toLsn }
+    : null;
 }
 
 /** Whether PostgreSQL failed to start so often that the data is considered damaged. */
@@ -145,14 +202,9 @@ function planStandby(
     if (rendered.upstream?.epoch !== epoch) {
       return { kind: "follow", epoch, upstream };
     }
-    if (isBroken(state, view, server)) return planClone(state, active, view);
-    if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
-    // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
-    if (server.streaming && rendered.hba !== "open") return { kind: "open" };
-    return planLogins(state, view) ?? planSlots(state, view) ??
-      (server.streaming
-        ? planIdleSlots(state, view) ?? HEALTHY_IDLE
-        : idle("Waiting for the primary"));
+    return server.streaming
+      ? planStreaming(state, view, server)
+      : planReconnecting(state, active, view, server);
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
@@ -161,22 +213,78 @@ function planStandby(
   if (isUngrantedTimeline(state, view, server.timeline)) {
     return planClone(state, active, view);
   }
-  // After a restart the end of WAL is unknown until replay finishes. A diverged tail would go unnoticed and count as
-  // WAL of the new epoch (T12).
-  if (!isEndKnown(state, view, server)) return { kind: "finish_replay" };
-  const relation = relationOf(state, active, view, server);
+  // A diverged tail that is not replayed yet would go unnoticed, and count as WAL of the new epoch (T12).
+  const position = knownPosition(state, view);
+  if (position === null) return idle(READING_WAL);
+  const relation = relationTo(state, position, epoch);
   if (relation.kind === "prefix") {
-    return { kind: "follow", epoch, upstream };
+    const own = { id: view.id, incarnation: saved.incarnation ?? 0 };
+    return saved.epoch === position.epoch &&
+        hasLostOwnWal(state, own, position, epoch)
+      ? planClone(state, active, view)
+      : { kind: "follow", epoch, upstream };
   }
-  if (!server.replayDone) return idle("Replaying the local WAL");
-  return relation.kind === "diverged"
-    ? planRejoin(state, active, view, relation)
-    : planClone(state, active, view);
+  if (relation.kind === "unknown") return planClone(state, active, view);
+  // pg_rewind takes the replayed position for the end of WAL.
+  if (!server.replayDone) return { kind: "unblock_replay" };
+  return planRejoin(state, active, view, {
+    sinceLsn: relation.sinceLsn,
+    mayBeAcknowledged: mayBeAcknowledged(state, position, epoch),
+  });
+}
+
+function planStreaming(
+  state: ClusterState,
+  view: LocalView,
+  { unanswered }: StandbyServer,
+): AgentStep {
+  const { rendered } = view;
+  if (unanswered) return idle(unanswered);
+  if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
+  // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
+  if (rendered.hba !== "open") return { kind: "open" };
+  return planLogins(state, view) ?? planSlots(state, view) ??
+    planIdleSlots(state, view) ?? HEALTHY_IDLE;
+}
+
+/** PostgreSQL asks for a stream only when it has replayed all local WAL (R40). */
+function planReconnecting(
+  state: ClusterState,
+  active: ActiveEpoch,
+  view: LocalView,
+  server: StandbyServer,
+): AgentStep {
+  const { endLsn, isEndKnown, replayLsn, replayDone, timeline } = server;
+  if (server.isReplayBlocked && view.areCommitsWaiting) {
+    return { kind: "unblock_replay" };
+  }
+  if (isEndKnown && isBeyondBranch(state, view.saved.epoch, timeline, endLsn)) {
+    return planClone(state, active, view);
+  }
+  const gap = isEndKnown && planGap(state, active, view, endLsn, replayLsn);
+  if (gap) return gap;
+  if (!server.unanswered) {
+    if (view.rendered.rule !== 0) return { kind: "set_rule", rule: null };
+    const access = planLogins(state, view) ?? planSlots(state, view);
+    if (access) return access;
+  }
+  if (server.isReplayBlocked) {
+    return idle(
+      "Queries on this standby block its replay, and it streams only when it has replayed all its WAL",
+    );
+  }
+  return idle(
+    replayDone
+      ? `It does not reach PostgreSQL on node ${view.saved.upstream?.id}`
+      : `It must replay ${
+        Math.ceil((endLsn - replayLsn) / 2 ** 20)
+      } MB of WAL before it can stream`,
+  );
 }
 
 /**
- * A former primary's slots keep WAL that nobody will ask for, and that a later rewind would have to copy. They are
- * dropped, and the next step creates them empty. The slot of a member that cascades from this one stays.
+ * A former primary's slots have the last feedback of its standbys, and would hold back vacuum for ever. They are
+ * dropped, and the next step creates them anew. The slot of a member that cascades from this one stays.
  */
 function planIdleSlots(
   { members }: ClusterState,
@@ -188,17 +296,6 @@ function planIdleSlots(
     .filter((name) => idleSlots.includes(name));
   const wanted = slots.filter((name) => !useless.includes(name));
   return wanted.length < slots.length ? { kind: "set_slots", wanted } : null;
-}
-
-/** Whether streaming can never resume: the next WAL was removed, or was never part of this history. */
-function isBroken(
-  state: ClusterState,
-  { saved }: LocalView,
-  { streaming, replayDone, replayLsn, timeline, broken }: StandbyServer,
-): boolean {
-  if (streaming || !replayDone) return false;
-  return broken !== null ||
-    isBeyondBranch(state, saved.epoch, timeline, replayLsn);
 }
 
 /**
@@ -221,31 +318,21 @@ function planCopyRegistration(
   };
 }
 
-function relationOf(
-  state: ClusterState,
-  { phase: { epoch } }: ActiveEpoch,
-  { saved }: LocalView,
-  server: StandbyServer,
-): HistoryRelation {
-  const position = positionOf(state, saved.epoch, standbyEndLsn(server));
-  return relationTo(state, position, epoch);
-}
-
 function planRejoin(
   state: ClusterState,
   active: ActiveEpoch,
   view: LocalView,
-  { sinceLsn, from }: Extract<HistoryRelation, { kind: "diverged" }>,
+  lost: DivergedWal,
 ): AgentStep {
   const { phase: { epoch }, grant } = active;
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   if (!view.canRewind || view.rewindFailed === epoch) {
-    return planClone(state, active, view, { sinceLsn, from });
+    return planClone(state, active, view, lost);
   }
   const source = grant.winner.id;
   if (view.isShutOut) return idle(shutOutBy(source));
   return view.source === "checkpointed"
-    ? { kind: "rewind", epoch, source, sinceLsn, from }
+    ? { kind: "rewind", epoch, source, lost }
     : { kind: "await_checkpoint", source };
 }
 
@@ -253,7 +340,7 @@ function planClone(
   state: ClusterState,
   { phase: { epoch }, grant }: ActiveEpoch,
   view: LocalView,
-  lost: { readonly sinceLsn: Lsn; readonly from: Epoch } | null = null,
+  lost: DivergedWal | null = null,
 ): AgentStep {
   if (isHeldByRule(state, view)) {
     return { kind: "await_leave" };

@@ -18,9 +18,8 @@ import {
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import type { ClusterState, SyncRule } from "../cluster/mod.ts";
+import type { ClusterState, GrantProof, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import { HUNG_PATIENCE_MS } from "./plan_following.ts";
 import { reportOf } from "./report_of.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
@@ -50,19 +49,20 @@ Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs
       returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch),
     );
   assertEquals(at(100), { kind: "follow", epoch: 2, upstream: 2 });
-  assertEquals(at(99).kind, "follow");
+  // It was the primary, so it can only have less if its disk has lost WAL (R38).
+  assertEquals(at(99).kind, "clone");
+  assertEquals(at(99, { id: 3, saved: { incarnation: 30 } }).kind, "follow");
   assertEquals(at(101), {
     kind: "rewind",
     epoch: 2,
     source: 2,
-    sinceLsn: 100,
-    from: 1,
+    lost: { sinceLsn: 100, mayBeAcknowledged: false },
   });
-  const clone: AgentStep = {
+  const clone: Extract<AgentStep, { kind: "clone" }> = {
     kind: "clone",
     epoch: 2,
     source: 2,
-    lost: { sinceLsn: 100, from: 1 },
+    lost: { sinceLsn: 100, mayBeAcknowledged: false },
   };
   assertEquals(at(101, { canRewind: false }), clone);
   assertEquals(at(101, { rewindFailed: 2 }), clone);
@@ -98,11 +98,15 @@ Deno.test("who must be rewound stays as it is until the primary has made a check
   assertEquals(reportOf(followed(), ready).awaitsCheckpoint, undefined);
 });
 
-Deno.test("half a record at the end is nothing beyond (R13)", () => {
-  const half = { endLsn: 130, replayLsn: 100 };
-  assertEquals(nextStepKind(followed(), returning(cutStandby(half))), "follow");
-  const replaying = cutStandby({ ...half, replayDone: false });
-  assertEquals(nextStepKind(followed(), returning(replaying)), "idle");
+Deno.test("nothing is decided before the end of WAL is known, and nothing rewound before it is replayed (R13)", () => {
+  const at = (patch: Partial<StandbyServer>): AgentStep["kind"] =>
+    nextStepKind(
+      followed(),
+      returning(cutStandby({ replayDone: false, ...patch })),
+    );
+  assertEquals(at({ isEndKnown: false }), "idle");
+  assertEquals(at({ endLsn: 100, replayLsn: 50 }), "follow");
+  assertEquals(at({ endLsn: 130, replayLsn: 100 }), "unblock_replay");
 });
 
 Deno.test("a stream of another epoch is cut before it is decided what to do (R12)", () => {
@@ -169,7 +173,7 @@ Deno.test("a member obeys no epoch below its pledge (R15)", () => {
   assertEquals(nextStepKind(followed(), view), "idle");
 });
 
-Deno.test("log of an older timeline beyond the next one is cloned, when all of it is replayed (R17)", () => {
+Deno.test("log of an older timeline beyond the next one is cloned (R17)", () => {
   const timeline = followed().grants[0]?.timeline ?? 0;
   const kindAt = (patch: Partial<StandbyServer>): AgentStep["kind"] =>
     nextStepKind(
@@ -180,15 +184,16 @@ Deno.test("log of an older timeline beyond the next one is cloned, when all of i
         saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
       }),
     );
-  assertEquals(kindAt({ replayLsn: 100 }), "idle");
-  assertEquals(kindAt({ replayLsn: 101 }), "clone");
-  assertEquals(kindAt({ replayLsn: 101, replayDone: false }), "idle");
-  assertEquals(kindAt({ replayLsn: 101, streaming: true }), "idle");
+  assertEquals(kindAt({ endLsn: 100 }), "idle");
+  assertEquals(kindAt({ endLsn: 101 }), "clone");
+  assertEquals(kindAt({ endLsn: 101, isEndKnown: false }), "idle");
+  assertEquals(kindAt({ endLsn: 101, streaming: true }), "idle");
 });
 
 Deno.test("a stream that can never go on is cloned, once no rule counts on the copy (R4)", () => {
   const view = testView(3, {
-    server: standby({ streaming: false, broken: "WAL removed" }),
+    server: standby({ streaming: false }),
+    upstreamOldestLsn: 500,
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
   const own = (rules: readonly SyncRule[]): AgentStep["kind"] =>
@@ -232,25 +237,6 @@ Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R
   assertEquals(at("unheard", grantedState()), "idle");
   assertEquals(at("promoted", grantedState()), "clone");
   assertEquals(at("promoted", followed({ rules: [] })), "clone");
-});
-
-Deno.test("a standby that is slow is let be while somebody is open, and ended once it is hung (R9, R21)", () => {
-  const at = (state: ClusterState, silentMs?: number): AgentStep["kind"] =>
-    nextStepKind(
-      state,
-      testView(3, {
-        server: {
-          kind: "hung",
-          detail: "",
-          ...silentMs === undefined ? {} : { silentMs },
-        },
-        saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
-      }),
-    );
-  assertEquals(at(followed(), HUNG_PATIENCE_MS - 1), "idle");
-  assertEquals(at(followed(), HUNG_PATIENCE_MS), "stop");
-  assertEquals(at(followed()), "stop");
-  assertEquals(at(grantedState(), 2000), "stop");
 });
 
 Deno.test("a server that is out of reach is ended with the reason that was seen", () => {
@@ -366,4 +352,92 @@ Deno.test("a job goes on to its end before anything else (R29)", () => {
     nextStepKind(followed(), returning(cutStandby(), { job })),
     "idle",
   );
+});
+
+const FOLLOWING = { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } };
+
+Deno.test("missing WAL comes from the archive, a window at a time, before anything is cloned (R41)", () => {
+  const state = followed({ rules: [] });
+  const lacking = { upstreamOldestLsn: 2 ** 30, mayFetchWal: true };
+  const at = (patch: ViewPatch): AgentStep =>
+    plan(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
+  const server = standby({ streaming: false });
+  assertEquals(at({ server }), {
+    kind: "fetch_wal",
+    epoch: 2,
+    fromLsn: 100,
+    toLsn: 2 ** 30,
+  });
+  assertEquals(at({ server, mayFetchWal: false }).kind, "clone");
+  assertEquals(at({ server, upstreamOldestLsn: 100 }).kind, "idle");
+  const ahead = { ...server, endLsn: 2 ** 29, timeline: 3, replayDone: false };
+  assertEquals(at({ server: ahead }).kind, "idle");
+  const rewound = {
+    server: {
+      kind: "starting",
+      replayLsn: 50,
+      end: { lsn: 100, timeline: 2, isShort: true },
+    },
+    saved: { ...FOLLOWING, rewound: 2 },
+  } as const;
+  assertEquals(at(rewound).kind, "fetch_wal");
+  assertEquals(at({ ...rewound, mayFetchWal: false }).kind, "clone");
+  assertEquals(at({ ...rewound, upstreamOldestLsn: 0 }).kind, "idle");
+  assertEquals(
+    at({ ...rewound, upstreamOldestLsn: 0, stillMs: 60_000 }).kind,
+    "clone",
+  );
+  // A bad sector before the consistent point: it would start for ever.
+  assertEquals(
+    at({ ...rewound, saved: { ...FOLLOWING, upstream: null } }).kind,
+    "clone",
+  );
+});
+
+Deno.test("readers that block replay are ended only if the standby does not stream and commits wait (R40)", () => {
+  const rows = [
+    [false, true, "unblock_replay"],
+    [false, false, "idle"],
+    [true, true, "idle"],
+  ] as const;
+  for (const [streaming, areCommitsWaiting, kind] of rows) {
+    const server = standby({
+      streaming,
+      isReplayBlocked: true,
+      replayDone: false,
+    });
+    const view = testView(3, { server, areCommitsWaiting, saved: FOLLOWING });
+    assertEquals(nextStepKind(followed(), view), kind);
+  }
+});
+
+Deno.test("what a diverged copy holds follows from the proof of the grant (R38)", () => {
+  const at = (proof: GrantProof, patch: ViewPatch = {}): AgentStep =>
+    plan(
+      followed({
+        rules: [],
+        grants: [grantAt(1), grantAt(2, { winner: copy(2), proof })],
+      }),
+      returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
+        id: 3,
+        saved: { incarnation: 30 },
+        ...patch,
+      }),
+    );
+  const rewind = { kind: "rewind", epoch: 2, source: 2 } as const;
+  assertEquals(at("standbys"), {
+    ...rewind,
+    lost: { sinceLsn: 100, mayBeAcknowledged: false },
+  });
+  assertEquals(at("none"), {
+    ...rewind,
+    lost: { sinceLsn: 100, mayBeAcknowledged: true },
+  });
+  assertEquals(at("primary").kind, "keep");
+  const end = { lsn: 101, timeline: 2, isShort: false };
+  assertEquals(
+    at("primary", { server: { kind: "stopped", end }, failedStarts: 5 }).kind,
+    "keep",
+  );
+  assertEquals(at("primary", { mustClone: true }).kind, "clone");
 });

@@ -2,7 +2,6 @@ import {
   type ClusterState,
   isRuleChanging,
   newestRule,
-  positionOf,
   type SyncRule,
 } from "../cluster/mod.ts";
 import {
@@ -10,12 +9,13 @@ import {
   HEALTHY_IDLE,
   idle,
   isUngrantedTimeline,
+  knownPosition,
   markDataUngranted,
   planSlots,
+  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
 import { planExclusion, planLogins } from "./logins.ts";
-import { isEndKnown, standbyEndLsn } from "./plan_sealing.ts";
 import { isFenced } from "./self_fence.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
@@ -33,16 +33,16 @@ export function planPrimary(
     case "hung":
     case "leftovers":
       // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
-      return wasPrimaryInEpoch(active, view)
+      return active.grant.promoted
         ? idle("The primary has failed; waiting for the next epoch")
         : stopBrokenServer(server);
     case "stopped":
-      // A former primary restarts during the next attempt, which a pause postpones (R24, R33).
-      return wasPrimaryInEpoch(active, view)
+      // A former primary restarts during the next attempt (R24). So does one whose disk is an old snapshot.
+      return active.grant.promoted
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
         : { kind: "start" };
     case "standby":
-      return wasPrimaryInEpoch(active, view) ||
+      return active.grant.promoted ||
           isPastTakeover(state, active, view, server)
         ? idle("The primary has failed; waiting for the next epoch")
         : takeOver(state, active, view, server);
@@ -51,19 +51,10 @@ export function planPrimary(
   }
 }
 
-/** Whether this copy has been the primary of this epoch. If it has stopped since, it needs a new grant (R24). */
-export function wasPrimaryInEpoch(
-  { phase, grant }: ActiveEpoch,
-  { saved }: LocalView,
-): boolean {
-  return saved.epoch === grant.epoch &&
-    (phase.kind === "open" || grant.promoted);
-}
-
 /**
  * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
- * promotion would create another timeline), or an ungranted or late promotion has added WAL since the seal, so that
- * the copy no longer matches the grant.
+ * promotion would create another timeline), or the copy no longer matches the grant: an ungranted or late promotion
+ * has added WAL since the seal, or the disk has lost some.
  */
 export function isPastTakeover(
   state: ClusterState,
@@ -78,10 +69,10 @@ export function isPastTakeover(
   ) {
     return true;
   }
-  // Use the same end of WAL as the seal did: a partial last record does not count (R13).
-  return saved.epoch !== grant.epoch && isEndKnown(state, view, server) &&
-    positionOf(state, saved.epoch, standbyEndLsn(server)).epoch !==
-      grant.parent;
+  const position = knownPosition(state, view);
+  if (position === null) return false;
+  return position.lsn < grant.startLsn ||
+    saved.epoch !== grant.epoch && position.epoch !== grant.parent;
 }
 
 function takeOver(
@@ -97,13 +88,14 @@ function takeOver(
     return { kind: "cut_upstream" };
   }
   const slots = planSlots(state, view);
-  // A missing slot costs its standby a clone at worst, so a failure here must not block the promotion (T23).
-  if (slots && view.failures === 0) return slots;
+  // Slots need SQL, which must not block the promotion (R37). They are also made after it.
+  if (slots && view.failures === 0 && !server.unanswered) return slots;
   if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
   if (rendered.hba !== "closed" || server.sessions > 0) {
     return { kind: "close" };
   }
-  if (!server.replayDone) return { kind: "finish_replay" };
+  if (!server.isEndKnown) return idle(READING_WAL);
+  if (!server.replayDone) return { kind: "unblock_replay" };
   if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
   return { kind: "promote", timeline: grant.timeline };
 }
@@ -126,10 +118,10 @@ function planPromoted(
   if (!grant.promoted) {
     return { kind: "announce_promotion", epoch, timeline: grant.timeline };
   }
-  // Create roles before the barrier: the newest standby may be the only one that can confirm it. A failure here must
-  // not block the takeover.
-  const logins = planLogins(state, view);
-  if (logins && view.failures === 0) return logins;
+  // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
+  // failure here must not block the takeover.
+  const access = planLogins(state, view) ?? planSlots(state, view);
+  if (access && view.failures === 0 && !server.unanswered) return access;
   const fence = planFence(state, view, server);
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
@@ -138,6 +130,7 @@ function planPromoted(
     return { kind: "announce_opening", epoch, rule: rule.number };
   }
   if (view.rendered.hba !== "open") return { kind: "open" };
+  if (server.unanswered) return idle(server.unanswered);
   const { handover } = phase;
   const isDone = handover === null || view.checkpointed === handover.number;
   if (!isDone && view.checkpointingFor !== handover.number) {

@@ -3,18 +3,18 @@ import {
   type ClusterPhase,
   type ClusterState,
   comparePositions,
-  grantOf,
   isSameCopy,
-  type Lsn,
   newestRule,
   positionOf,
 } from "../cluster/mod.ts";
 import {
   hasData,
   idle,
+  knownEnd,
   localCopy,
   localEpoch,
   markDataUngranted,
+  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
 import type { AgentStep } from "./steps.ts";
@@ -59,8 +59,11 @@ export function planSealing(
     case "stopped":
       // Both the source and the target of a catch-up must be running.
       if (isInCatchUp(phase, view)) return { kind: "start" };
-      if (isSealed(state, view)) return idle("Sealed after a clean shutdown");
-      return mayWait(state, view)
+      if (phase.attempt.kind === "planned" && isShutDown(view)) {
+        if (knownEnd(view)) return idle("Sealed after a clean shutdown");
+        if (isOrderly(phase, view)) return idle(READING_WAL);
+      }
+      return mayWait(state, phase, view)
         ? idle("Delaying crash recovery while the standbys seal")
         : { kind: "start" };
     case "standby":
@@ -78,9 +81,20 @@ function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {
 const PATIENCE_MS = 300;
 
 /** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
-function mayWait(state: ClusterState, { phaseMs }: LocalView): boolean {
+function mayWait(
+  state: ClusterState,
+  { attempt }: Sealing,
+  { phaseMs, saved }: LocalView,
+): boolean {
   const rule = newestRule(state);
-  return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS;
+  return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS &&
+    attempt.kind !== "restart" && saved.upstream === null;
+}
+
+/** Whether PostgreSQL is stopped after a primary's clean shutdown, so that its start needs no recovery. */
+export function isShutDown({ server, data, saved }: LocalView): boolean {
+  return server.kind === "stopped" && saved.upstream === null &&
+    data.kind === "present" && data.shutdownLsn !== null;
 }
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
@@ -106,17 +120,15 @@ function sealStandby(
       follows: catchUp.epoch,
     } as const;
     if (saved.upstream?.id === source && saved.upstream.epoch === epoch) {
-      return rendered.upstream?.epoch === epoch
-        ? idle(`Streaming the difference from node ${source}`)
-        : step;
+      if (rendered.upstream?.epoch !== epoch) return step;
+      return server.isReplayBlocked
+        ? { kind: "unblock_replay" }
+        : idle(`Streaming the difference from node ${source}`);
     }
-    return isCut ? step : { kind: "cut_upstream" };
+    if (!isCut) return { kind: "cut_upstream" };
+    return server.isEndKnown ? step : idle(READING_WAL);
   }
-  if (isCut) {
-    return isEndKnown(state, view, server)
-      ? idle("Sealed")
-      : { kind: "finish_replay" };
-  }
+  if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
   // The old primary's last record should arrive before the standby disconnects.
   if (isOrderly(phase, view) && server.streaming) {
     return idle("Waiting for the end of the old primary's log");
@@ -132,28 +144,20 @@ function needsCatchUp(
   server: StandbyServer,
 ): boolean {
   if (!isSameCopy(target, localCopy(view))) return false;
-  const position = positionOf(state, view.saved.epoch, standbyEndLsn(server));
-  return !isEndKnown(state, view, server) ||
-    comparePositions(position, { epoch, lsn }) < 0;
+  // While WAL arrives, its end may be a partial record.
+  const endLsn = server.isEndKnown ? server.endLsn : server.replayLsn;
+  const position = positionOf(state, view.saved.epoch, endLsn);
+  return comparePositions(position, { epoch, lsn }) < 0;
 }
 
 /** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */
 export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { phase } = state;
-  const { saved, server, data, job } = view;
+  const { saved, server, job } = view;
   if (phase.kind !== "sealing" || job || !hasData(state, view)) return false;
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
-  switch (server.kind) {
-    case "standby":
-      return !server.receiver && isEndKnown(state, view, server);
-    case "stopped":
-      // After a clean shutdown pg_control gives the end of WAL. Otherwise only recovery finds it (R32).
-      return phase.attempt.kind === "planned" && data.kind === "present" &&
-        data.shutdownLsn !== null &&
-        data.timeline === grantOf(state, saved.epoch)?.timeline;
-    default:
-      return false;
-  }
+  const isReceiving = "receiver" in server && server.receiver === true;
+  return !isReceiving && knownEnd(view) !== null;
 }
 
 /**
@@ -171,27 +175,4 @@ export function isDetachedWithoutData(
   return server.kind === "starting"
     ? saved.rewound > 0
     : server.kind === "stopped" && !hasData(state, view);
-}
-
-/**
- * Whether the end of a standby's WAL is known. After a restart it is unknown until replay finishes: PostgreSQL
- * accepts sessions much earlier and has no receive position yet (R12, T12). Also, WAL flushed past the start of the
- * followed epoch belongs to that epoch only once replay has passed the start. Before that it may be a partial record
- * of the previous epoch (R13, R14).
- */
-export function isEndKnown(
-  state: ClusterState,
-  { saved }: LocalView,
-  { replayDone, replayLsn, endLsn }: StandbyServer,
-): boolean {
-  if (replayDone) return true;
-  const startLsn = grantOf(state, saved.epoch)?.startLsn ?? 0;
-  return endLsn > replayLsn && replayLsn > startLsn;
-}
-
-/** The end of a standby's WAL. A partial last record does not count, because PostgreSQL overwrites it (R13). */
-export function standbyEndLsn(
-  { replayDone, replayLsn, endLsn }: StandbyServer,
-): Lsn {
-  return replayDone ? replayLsn : endLsn;
 }

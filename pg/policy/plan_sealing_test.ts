@@ -73,14 +73,6 @@ Deno.test("a standby ends its stream, and only then is there nothing to do (R12,
   assertEquals(at({ server: starting }), "stop");
 });
 
-Deno.test("a standby whose end is not known goes on to replay before it is sealed (R12, R13)", () => {
-  const view = testView(2, {
-    server: cutStandby({ replayDone: false }),
-    saved: { pledge: 2, upstream: null },
-  });
-  assertEquals(nextStepKind(sealingState(), view), "finish_replay");
-});
-
 Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
   const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
     plan(state, primaryTestView({ server, saved: { pledge: 2 } }));
@@ -212,9 +204,13 @@ Deno.test("a target streams until it has the source's position, by epoch first (
   });
   assertEquals(plan(state, before), step);
   // Half a record that goes beyond, of the epoch before, is not what it lacks.
-  assertEquals(at(cutStandby({ endLsn: 195, replayLsn: 90 }), 2), "catch_up");
-  const unknown = { endLsn: 195, replayLsn: 90, replayDone: false };
-  assertEquals(at(cutStandby(unknown), 2), "catch_up");
+  const streaming = standby({ endLsn: 195, replayLsn: 90, replayDone: false });
+  const upstream = { id: 3, epoch: 3 };
+  const saved = { pledge: 3, epoch: 2, upstream };
+  assertEquals(
+    nextStepKind(state, testView(2, { server: streaming, saved })),
+    "idle",
+  );
   const there = cutStandby({ endLsn: 150, replayLsn: 150 });
   assertEquals([at(there, 2), at(there, 1)], ["idle", "catch_up"]);
 });

@@ -39,7 +39,7 @@ Deno.test("a standby seals, wins, and has its is closed and replayed before it p
     "set_slots",
     "set_rule",
     "close",
-    "finish_replay",
+    "unblock_replay",
     "own",
     "promote",
     "announce_promotion",
@@ -134,7 +134,7 @@ Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", (
   assertEquals(at({ server: cutStandby({ sessions: 1 }) }), "close");
   assertEquals(
     at({ server: cutStandby({ replayDone: false }) }),
-    "finish_replay",
+    "unblock_replay",
   );
   assertEquals(at({ saved: { epoch: 1 } }), "own");
 });

@@ -6,9 +6,14 @@ import {
   currentPrimary,
   type EpochEndReason,
   isSameCopy,
+  isStall,
+  newestGrant,
+  newestRule,
+  patienceMs,
   type SealedAt,
   uncoveredRules,
 } from "../cluster/mod.ts";
+import { isEligible } from "./choose_winner.ts";
 import type { Observation, PolicyInput } from "./report.ts";
 
 /** The health of the current primary. */
@@ -32,28 +37,30 @@ export function assessPrimary(
   const primary = currentPrimary(state);
   if (!primary) return { kind: "fine", why: "There is no primary" };
   const seen = input.observations.get(primary.id);
-  if (seen?.agent === "alive") return assessAlive(state, primary, seen);
+  if (seen?.agent === "alive") return assessAlive(state, primary, seen, input);
   return assessUnheard(state, primary, seen ?? null, input);
 }
 
 /** The primary's agent is alive, so its report decides (R7 a). */
 function assessAlive(
-  { phase }: ClusterState,
+  state: ClusterState,
   primary: Copy,
   { report, reportMs }: Observation,
+  input: PolicyInput,
 ): PrimaryAssessment {
+  const { phase } = state;
   const epoch = phase.kind === "granted" || phase.kind === "open"
     ? phase.epoch
     : 0;
   // Check this before the incarnation: an agent with a wiped data directory reports none, but knows that its epoch is
   // over.
   if (report && report.lost !== null && report.lostEpoch === epoch) {
-    return {
+    return unlessIrreplaceable(state, primary, input, {
       kind: "lost",
       reason: report.lost,
       detail: report.lostDetail,
       lostMs: report.lostMs + reportMs,
-    };
+    });
   }
   if (report?.incarnation !== primary.incarnation) {
     // A report from before the grant proves nothing.
@@ -66,7 +73,63 @@ function assessAlive(
       }
       : { kind: "watch", why: `Node ${primary.id} has not reported yet` };
   }
-  return { kind: "fine", why: `Node ${primary.id} says that it serves` };
+  const lostMs = unreachedMs(state, primary, input);
+  if (lostMs < patienceMs(state, input.wallMs)) {
+    return { kind: "fine", why: `Node ${primary.id} says that it serves` };
+  }
+  const since = `on node ${primary.id} for ${Math.round(lostMs)} ms`;
+  // If its own agent gets no answer either, the network is not to blame.
+  const isHung = report.primary?.isBlind ?? false;
+  return unlessIrreplaceable(state, primary, input, {
+    kind: "lost",
+    reason: isHung ? "postmaster_hung" : "unreachable",
+    detail: isHung
+      ? `Neither its agent nor the standbys have had an answer from PostgreSQL ${since}`
+      : `The standbys have not reached PostgreSQL ${since}`,
+    lostMs,
+  });
+}
+
+/** A primary that is alive is stopped only if another member can take over (R39). */
+function unlessIrreplaceable(
+  state: ClusterState,
+  primary: Copy,
+  input: PolicyInput,
+  loss: Extract<PrimaryAssessment, { kind: "lost" }>,
+): PrimaryAssessment {
+  if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;
+  const hasSuccessor = [...state.members.values()].some((member) => {
+    const seen = input.observations.get(member.id);
+    return member.id !== primary.id && isEligible(member) &&
+      seen?.agent === "alive" && seen.report?.role === "standby" &&
+      seen.report.position !== null && !seen.report.isKept;
+  });
+  // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
+  return hasSuccessor && couldCoverWithout(state, primary, input)
+    ? loss
+    : { kind: "watch", why: `${loss.detail}, and nobody could take over` };
+}
+
+/**
+ * How long the standbys that try to stream have been unable to, if commits wait for that reason; else 0. Their own
+ * reports decide, because the primary may be unable to tell (R40).
+ */
+function unreachedMs(
+  state: ClusterState,
+  primary: Copy,
+  { observations }: PolicyInput,
+): number {
+  const rule = newestRule(state);
+  if (!rule?.required || !newestGrant(state)?.promoted) return 0;
+  const times = rule.standbys.flatMap(({ id }) => {
+    const seen = observations.get(id);
+    const following = seen?.agent === "alive" ? seen.report?.following : null;
+    return following?.upstream === primary.id && following.epoch === rule.epoch
+      ? [following.unreachedMs]
+      : [];
+  }).toSorted((a, b) => a - b);
+  // Commits have waited since the k-th best standby was cut off. One that is down proves nothing about the primary.
+  return times[rule.required - 1] ?? 0;
 }
 
 /** The primary's agent is gone or silent. That is a failure only if WAL has stopped too, or if it lasts (R7 b, c). */

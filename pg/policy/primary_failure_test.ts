@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import {
+  afterFailovers,
   alive,
   commandTypeOf,
   grantedState,
@@ -13,6 +14,7 @@ import {
   sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
+import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import { assessPrimary } from "./primary_failure.ts";
 import type { AgentReport, FollowReport, Observation } from "./report.ts";
@@ -23,6 +25,7 @@ const FLOWS: FollowReport = {
   streaming: true,
   silentMs: 10,
   refused: false,
+  unreachedMs: 0,
 };
 const SILENT: FollowReport = { ...FLOWS, silentMs: 1000 };
 const REFUSED: FollowReport = { ...FLOWS, streaming: false, refused: true };
@@ -258,4 +261,61 @@ Deno.test("a pause begins no attempt, and says so (R33)", () => {
 
 Deno.test("nobody reigns while members seal, so nobody is lost", () => {
   assertEquals(kindOf({}, sealingState()), "fine");
+});
+
+const SLOW = primaryReport({}, {
+  lost: "postmaster_hung",
+  lostEpoch: 1,
+  lostDetail: "It is slow",
+});
+
+Deno.test("a slow primary is stopped only if somebody can take over (R39)", () => {
+  const kindWith = (state: ClusterState, third: Observation): string =>
+    assessPrimary(
+      state,
+      policyInput({ 1: alive(SLOW), 2: alive(report(2)), 3: third }),
+    ).kind;
+  const barred = membersById(
+    member(1),
+    member(2, { maintenance: true }),
+    member(3, { tags: { nofailover: true } }),
+  );
+  assertEquals(kindWith(openState(), alive(report(3))), "lost");
+  assertEquals(kindWith(openState(), unheard("gone", 5000)), "watch");
+  assertEquals(
+    kindWith(openState({ members: barred }), alive(report(3))),
+    "watch",
+  );
+  assertEquals(
+    kindWith(openState({ rules: [rule([], 0)] }), alive(report(3))),
+    "watch",
+  );
+});
+
+Deno.test("a primary that too few standbys reach is replaced, later if that repeats (R39, R40)", () => {
+  const cutOff = (id: number, unreachedMs: number): Observation =>
+    alive(
+      report(id, { following: { ...FLOWS, streaming: false, unreachedMs } }),
+    );
+  const kindAt = (second: number, third: number, state = openState()): string =>
+    assessPrimary(
+      state,
+      policyInput({
+        1: alive(primaryReport()),
+        2: cutOff(2, second),
+        3: cutOff(3, third),
+      }),
+    ).kind;
+  assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], [
+    "lost",
+    "fine",
+    "fine",
+  ]);
+  const once = afterFailovers(openState(), "unreachable", 1);
+  const twice = afterFailovers(openState(), "unreachable", 2);
+  assertEquals([
+    kindAt(5000, 9000, once),
+    kindAt(9999, 20_000, twice),
+    kindAt(10_000, 20_000, twice),
+  ], ["lost", "fine", "lost"]);
 });

@@ -5,7 +5,11 @@ import { redactParameterValues } from "./redact_parameters.ts";
 Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
   const base = {
     version: 1,
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
+    cluster: {
+      synchronousMode: "quorum",
+      maximumLagBytes: 0,
+      stallTimeoutMs: 5000,
+    },
     hba: [],
     author: "",
     comment: "",

@@ -24,6 +24,7 @@ export type InstanceState =
 /** One standby as seen by the primary. */
 export interface StandbyView {
   readonly copy: Copy;
+  /** False also if it is connected, and has flushed none of the WAL that it lacks for an election timeout. */
   readonly streaming: boolean;
   readonly flushLsn: Lsn;
 }
@@ -32,6 +33,10 @@ export interface StandbyView {
 export interface PrimaryReport {
   readonly epoch: Epoch;
   readonly flushLsn: Lsn;
+  /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
+  readonly confirmedLsn: Lsn;
+  /** Set while PostgreSQL answers no query. What is said of the standbys is then old. */
+  readonly isBlind?: true;
   readonly standbys: readonly StandbyView[];
   /**
    * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the
@@ -58,6 +63,8 @@ export interface FollowReport {
   readonly silentMs: number;
   /** Whether the upstream's port refuses connections. */
   readonly refused: boolean;
+  /** How long the standby has tried in vain to stream; 0 if it streams, or if the cause is its own. */
+  readonly unreachedMs: number;
 }
 
 /** How far a member has applied the cluster's parameters. */
@@ -130,6 +137,12 @@ export interface AgentReport {
   readonly sealed: Epoch;
   /** The end of the copy's WAL; null without valid data. */
   readonly position: Position | null;
+  /** Set while PostgreSQL is stopped after a primary's clean shutdown. */
+  readonly isShutDown?: true;
+  /** Set if the copy is kept as it is, because it has WAL that its primary had lost (R38). */
+  readonly isKept?: true;
+  /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
+  readonly isStopping?: true;
   /** The last epoch that the copy was configured to follow or was primary in; absent if unknown. */
   readonly followed?: Epoch;
   /** The highest timeline in the data directory. */
@@ -172,6 +185,11 @@ export interface AgentReport {
   readonly hasRoom?: boolean;
   /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
   readonly logicalSlots?: readonly string[];
+  /** A primary's first few subscriptions that a failover would cost rows; absent for none (T40). */
+  readonly unsafeSubscriptions?: readonly {
+    readonly name: string;
+    readonly database: string;
+  }[];
   /** The version of the server that answered last; absent before that. */
   readonly version?: string;
   /** The pending switchover, if this standby has nothing left to do for it; else 0. */

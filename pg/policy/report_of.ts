@@ -5,16 +5,18 @@ import {
   newestRule,
   type Position,
   positionOf,
+  stallTimeoutMs,
 } from "../cluster/mod.ts";
-import { hasData, isUngrantedTimeline, localEpoch } from "./local_copy.ts";
+import {
+  hasData,
+  isUngrantedTimeline,
+  knownPosition,
+  localEpoch,
+} from "./local_copy.ts";
 import { acceptedFingerprints } from "./logins.ts";
 import { plan } from "./plan.ts";
-import { isPastTakeover, wasPrimaryInEpoch } from "./plan_primary.ts";
-import {
-  isDetachedWithoutData,
-  isSealed,
-  standbyEndLsn,
-} from "./plan_sealing.ts";
+import { isPastTakeover } from "./plan_primary.ts";
+import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
 import { redactParameterValues } from "./redact_parameters.ts";
 import type {
   AgentReport,
@@ -58,12 +60,14 @@ export function reportOf(
     incarnation: blank || (data.kind === "present" && !view.job)
       ? saved.incarnation
       : null,
-    state: stateOf(state, view, sealed),
+    state: step.kind === "keep" ? "failed" : stateOf(state, view, sealed),
     role: server.kind === "primary" || server.kind === "standby"
       ? server.kind
       : "none",
     sealed: isOut ? phase.epoch : 0,
     position: positionOfView(state, view),
+    ...isShutDown(view) && { isShutDown: true },
+    ...step.kind === "keep" && { isKept: true },
     ...saved.epoch > 0 ? { followed: saved.followed } : {},
     timeline: timelineOf(view),
     replayLsn: replayOf(view),
@@ -73,7 +77,7 @@ export function reportOf(
     lostMs: loss ? view.lostMs : 0,
     ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
-    following: followReport(view),
+    following: followReport(view, step),
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
     readyForSwitchover: phase.kind === "open" && step.kind === "idle" &&
@@ -144,24 +148,13 @@ function positionOfView(
   view: LocalView,
 ): Position | null {
   if (!hasData(state, view) || view.job) return null;
-  const { server, data, saved } = view;
-  const at = (lsn: number): Position => positionOf(state, saved.epoch, lsn);
-  switch (server.kind) {
-    case "standby":
-      return isUngrantedTimeline(state, view, server.timeline)
-        ? null
-        : at(standbyEndLsn(server));
-    case "primary":
-      return isUngrantedTimeline(state, view, server.timeline)
-        ? null
-        : at(server.flushLsn);
-    case "stopped":
-      return data.kind === "present" && data.shutdownLsn !== null
-        ? at(data.shutdownLsn)
-        : null;
-    default:
-      return null;
+  const { server, saved } = view;
+  if (server.kind !== "standby" && server.kind !== "primary") {
+    return knownPosition(state, view);
   }
+  if (isUngrantedTimeline(state, view, server.timeline)) return null;
+  const lsn = server.kind === "standby" ? server.endLsn : server.flushLsn;
+  return positionOf(state, saved.epoch, lsn);
 }
 
 function timelineOf({ server, data }: LocalView): number {
@@ -173,7 +166,7 @@ function timelineOf({ server, data }: LocalView): number {
 }
 
 function replayOf({ server }: LocalView): number {
-  if (server.kind === "standby") return server.replayLsn;
+  if ("replayLsn" in server) return server.replayLsn ?? 0;
   return server.kind === "primary" ? server.flushLsn : 0;
 }
 
@@ -201,7 +194,7 @@ export function primaryFailureOf(
     const detail = `The primary can't open: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
-  if (wasPrimaryInEpoch(active, view)) return serverFailureOf(epoch, view);
+  if (active.grant.promoted) return serverFailureOf(state, epoch, view);
   const isPast = server.kind === "standby" &&
     isPastTakeover(state, active, view, server);
   if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
@@ -210,9 +203,8 @@ export function primaryFailureOf(
       : `The winner can't take over: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
-  const isStill = !active.grant.promoted &&
-    view.stillMs >= TAKEOVER_STILL_MS;
-  if (!isStill) return null;
+  const limitMs = Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state));
+  if (view.stillMs < limitMs) return null;
   const detail = `Its takeover has stood still for ${
     Math.round(view.stillMs)
   } ms: ${server.kind}`;
@@ -233,21 +225,24 @@ function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
 }
 
 function serverFailureOf(
+  { members }: ClusterState,
   epoch: number,
-  { server }: LocalView,
+  { id, server, isShutDownByHand }: LocalView,
 ): PrimaryFailure | null {
-  switch (server.kind) {
-    case "primary":
-      return server.failing ? { epoch, ...server.failing } : null;
-    case "hung":
-      return { epoch, reason: "postmaster_hung", detail: server.detail };
-    default:
-      return {
-        epoch,
-        reason: "postmaster_gone",
-        detail: "PostgreSQL has stopped",
-      };
+  if (server.kind === "primary") {
+    return server.failing && { epoch, ...server.failing };
   }
+  if (server.kind === "hung") {
+    return { epoch, reason: "postmaster_gone", detail: server.detail };
+  }
+  const task = members.get(id)?.order;
+  if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
+    const detail = `An operator asked for a restart of node ${id}`;
+    return { epoch, reason: "restart", detail };
+  }
+  return isShutDownByHand && server.kind !== "standby"
+    ? { epoch, reason: "shut_down", detail: "PostgreSQL was shut down by hand" }
+    : { epoch, reason: "postmaster_gone", detail: "PostgreSQL has stopped" };
 }
 
 function primaryReport(
@@ -256,10 +251,12 @@ function primaryReport(
 ): PrimaryReport | null {
   const { server, saved, rendered, checkpointed, checkpointEpoch } = view;
   if (server.kind !== "primary") return null;
-  const { flushLsn, standbys, absent, syncWaiters } = server;
+  const { flushLsn, confirmedLsn, standbys, absent, syncWaiters } = server;
   return {
     epoch: saved.epoch,
     flushLsn,
+    confirmedLsn,
+    ...server.unanswered !== null && { isBlind: true },
     standbys,
     absent,
     open: rendered.hba === "open" && phase.kind === "open",
@@ -270,7 +267,10 @@ function primaryReport(
   };
 }
 
-function followReport({ server, saved }: LocalView): FollowReport | null {
+function followReport(
+  { server, saved }: LocalView,
+  step: AgentStep,
+): FollowReport | null {
   if (server.kind !== "standby" || !saved.upstream) return null;
   const { id, epoch } = saved.upstream;
   return {
@@ -279,15 +279,21 @@ function followReport({ server, saved }: LocalView): FollowReport | null {
     streaming: server.streaming,
     silentMs: server.silentMs,
     refused: server.refused,
+    // A copy that fetches WAL or waits for its clone would do the same under another primary.
+    unreachedMs: step.kind === "idle" ? server.unreachedMs : 0,
   };
 }
 
 /** Describes the member's problem or what it waits for; null if there is neither. */
 function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (view.failures > 0) return view.failure;
+  const { server } = view;
+  if (server.kind === "primary" && server.failing) return server.failing.detail;
   if (step.kind === "idle" && step.isHealthy) return null;
   if (view.data.kind === "unusable") return view.data.why;
-  if (step.kind === "idle") return step.why;
+  if (step.kind === "idle" || step.kind === "keep") return step.why;
+  if (step.kind === "unblock_replay") return "It replays its local WAL";
+  if (step.kind === "fetch_wal") return "It takes WAL from the archive";
   return step.kind === "await_checkpoint"
     ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
     : null;

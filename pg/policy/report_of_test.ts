@@ -144,16 +144,14 @@ Deno.test("a pledge never goes down, and what is rewound has not followed yet (R
   assertEquals(patchDurableState(pledged, { pledge: 4 }).pledge, 5);
 });
 
-Deno.test("a standby that has restarted is not sealed before it has replayed all it has (R12, R13)", () => {
-  // It has received nothing in this life, so what it replays is all that is known.
+Deno.test("a standby is sealed once its files have shown the end of its WAL, whatever it has replayed (R13, R37)", () => {
   const replaying = cutStandby({
-    endLsn: 50,
+    endLsn: 90,
     replayLsn: 50,
     replayDone: false,
   });
-  assertEquals(told({ server: replaying }).sealed, 0);
-  const replayed = cutStandby({ endLsn: 90, replayLsn: 90 });
-  assertEquals(told({ server: replayed }), {
+  assertEquals(told({ server: { ...replaying, isEndKnown: false } }).sealed, 0);
+  assertEquals(told({ server: { ...replaying, unanswered: "A lock" } }), {
     sealed: 2,
     position: { epoch: 1, lsn: 90 },
   });
@@ -167,52 +165,22 @@ Deno.test("what is flushed counts at once, replayed or not (R13)", () => {
   });
 });
 
-Deno.test("half a record of the epoch before is no log of the new one (R13, R14)", () => {
-  // It follows epoch 2, which branched off at 90 for sure, and has nothing of it.
-  const state = sealingState({
-    grants: [grantAt(1), grantAt(2, { winner: copy(3), startLsn: 90 })],
-    phase: {
-      kind: "sealing",
-      epoch: 3,
-      attempt: { kind: "automatic" },
-      catchUp: null,
+Deno.test("a server that is stopped or starts is sealed by its files, unless they may grow or are of no use (R12, R37)", () => {
+  const end = { lsn: 70, timeline: 2, isShort: false };
+  const sealed = { sealed: 2, position: { epoch: 1, lsn: 70 } };
+  assertEquals(told({ server: { kind: "stopped", end } }), sealed);
+  assertEquals(told({ server: { kind: "starting", end } }), sealed);
+  const unsealed: ViewPatch[] = [
+    { server: { kind: "stopped" } },
+    { server: { kind: "starting", end, receiver: true } },
+    { server: { kind: "starting", end: { ...end, isShort: true } } },
+    { server: { kind: "stopped", end }, failedStarts: 1 },
+    {
+      server: { kind: "stopped", end },
+      saved: { upstream: { id: 1, epoch: 1 } },
     },
-  });
-  const at = (server: ServerView): Pick<AgentReport, "sealed" | "position"> =>
-    told({ server, saved: { pledge: 3, epoch: 2 } }, state);
-  const half = cutStandby({ endLsn: 195, replayLsn: 90 });
-  assertEquals(at(half), { sealed: 3, position: { epoch: 1, lsn: 90 } });
-  assertEquals(at({ ...half, replayDone: false }).sealed, 0);
-  const past = cutStandby({ endLsn: 195, replayLsn: 91, replayDone: false });
-  assertEquals(at(past), { sealed: 3, position: { epoch: 2, lsn: 195 } });
-});
-
-Deno.test("a stopped server tells its end in a planned change only (R12, R32)", () => {
-  const server = { kind: "stopped" } as const;
-  const data = {
-    kind: "present",
-    systemId: "7000",
-    timeline: 2,
-    shutdownLsn: 70,
-  } as const;
-  const planned = sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "planned", target: 3 },
-      catchUp: null,
-    },
-  });
-  assertEquals(told({ server, data }, planned), {
-    sealed: 2,
-    position: { epoch: 1, lsn: 70 },
-  });
-  assertEquals(told({ server, data }).sealed, 0);
-  const crashed = { ...data, shutdownLsn: null };
-  assertEquals(told({ server, data: crashed }, planned), {
-    sealed: 0,
-    position: null,
-  });
+  ];
+  for (const patch of unsealed) assertEquals(told(patch).sealed, 0);
 });
 
 Deno.test("only data of this cluster under a name of its own has a position (R3, R34)", () => {
@@ -234,7 +202,8 @@ Deno.test("only data of this cluster under a name of its own has a position (R3,
 
 Deno.test("a member says that it waits for leave, and what it waits for (R4)", () => {
   const broken = testView(2, {
-    server: standby({ streaming: false, broken: "WAL removed" }),
+    server: standby({ streaming: false }),
+    upstreamOldestLsn: 500,
   });
   assertEquals(reportOf(openState(), broken).needsClone, true);
   assertEquals(reportOf(openState(), testView(2)).needsClone, false);
@@ -243,7 +212,7 @@ Deno.test("a member says that it waits for leave, and what it waits for (R4)", (
   const waiting = testView(2, { server: standby({ streaming: false }) });
   assertEquals(
     reportOf(openState(), waiting).trouble,
-    "Waiting for the primary",
+    "It does not reach PostgreSQL on node 1",
   );
   const failing = testView(2, { failures: 1, failure: "No space left" });
   assertEquals(reportOf(openState(), failing).trouble, "No space left");
@@ -257,9 +226,15 @@ Deno.test("a reign that was begun is lost with its server (R7 a, R24)", () => {
   assertEquals(lost({ server: { kind: "leftovers" } }), "postmaster_gone");
   assertEquals(lost({ server: { kind: "starting" } }), "postmaster_gone");
   assertEquals(lost({ server: cutStandby() }), "postmaster_gone");
+  assertEquals(lost({ server: primaryServer({ unanswered: "A lock" }) }), null);
   assertEquals(
-    lost({ server: { kind: "hung", detail: "" } }),
-    "postmaster_hung",
+    lost({ server: { kind: "stopped" }, isShutDownByHand: true }),
+    "shut_down",
+  );
+  // Its disk is a snapshot from before its promotion.
+  assertEquals(
+    lost({ server: cutStandby(), saved: { epoch: 0 } }),
+    "postmaster_gone",
   );
   const failing = { reason: "disk_full", detail: "" } as const;
   assertEquals(lost({ server: primaryServer({ failing }) }), "disk_full");
@@ -317,7 +292,7 @@ Deno.test("a barrier that fails is a loss only when standbys are there to hold i
   assertEquals(reason(30, false), null);
 });
 
-Deno.test("half a record at the end of a winner's log does not stop its takeover (R13, R14)", () => {
+Deno.test("a winner takes over only with the very WAL that was granted (R13, R38)", () => {
   // It followed epoch 2, got nothing of it, and was granted epoch 3 by what it has whole.
   const state = openState({
     grants: [
@@ -338,9 +313,11 @@ Deno.test("half a record at the end of a winner's log does not stop its takeover
       state,
       testView(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }),
     )?.reason ?? null;
-  const half = cutStandby({ endLsn: 195, replayLsn: 90 });
-  assertEquals(reason(half), null);
-  assertEquals(reason({ ...half, replayDone: false }), null);
+  assertEquals(reason(cutStandby({ endLsn: 90, replayLsn: 80 })), null);
+  assertEquals(
+    reason(cutStandby({ endLsn: 80, replayLsn: 80 })),
+    "takeover_failed",
+  );
   // A promotion that came late has made it longer than what was granted.
   const grown = cutStandby({ endLsn: 195, replayLsn: 195 });
   assertEquals(reason(grown), "takeover_failed");

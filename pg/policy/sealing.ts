@@ -1,5 +1,4 @@
 import {
-  type ClusterCommand,
   type ClusterState,
   comparePositions,
   type Copy,
@@ -11,8 +10,11 @@ import {
   type Epoch,
   formatPosition,
   hasCopy,
+  holdsLostWal,
+  isBelowFlushed,
   isSameCopy,
   newestGrant,
+  type Position,
   requiredStandbyCount,
   type SealedAt,
   type SyncRule,
@@ -21,19 +23,31 @@ import {
 import {
   canCatchUp,
   chooseWinner,
+  isReady,
   mayWin,
   mostAdvanced,
   type SealedMember,
   type SealingPhase,
   selectCandidates,
+  targetOf,
   toSealedAt,
 } from "./choose_winner.ts";
-import type { AgentReport, Decision, PolicyInput } from "./report.ts";
+import { awaitedEvidence, type Damage, findDamage } from "./damage.ts";
+import type {
+  AgentReport,
+  Decision,
+  PolicyFinding,
+  PolicyInput,
+} from "./report.ts";
+import { nameNodes } from "./service.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 const PLANNED_WAIT_MS = 2000;
 /** How long it waits for a slow standby before the old primary succeeds itself, which takes a restart. */
 const SUCCESSOR_WAIT_MS = 8000;
+
+/** How long a requested restart may take before a standby takes over instead. */
+const RESTART_WAIT_MS = 60_000;
 
 /** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
 export function decideSealing(
@@ -43,18 +57,67 @@ export function decideSealing(
 ): Decision {
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
+  const isForced = phase.attempt.kind === "forced";
   const reports = sealReports(state, phase.epoch, input);
-  const reported = sealedMembers(reports);
   // A forced failover may lose data, so it ignores members that died after their report (R31).
-  const all = phase.attempt.kind === "forced"
-    ? reported.filter(({ isAlive }) => isAlive)
-    : reported;
-  const blank = sealedBlank(reports);
-  const covering = [...all.map(toSealedAt), ...blank];
+  const all = withoutLaggards(
+    phase,
+    sealedMembers(reports).filter((one) => one.isAlive || !isForced),
+    input,
+  );
+  const damage = findDamage(state, all);
+  const sound = all.filter((one) =>
+    !damage.some(({ primary }) => primary === one)
+  );
+  // With k = 0 no other copy can cover the rule, so waiting would bring nothing back.
+  const others = [
+    ...sealedBlank(reports),
+    ...damage.filter(({ wasAlone }) => wasAlone).map(({ primary }) =>
+      toSealedAt(primary)
+    ),
+  ];
+  // Only an operator makes a damaged copy the primary, and only if no other is left.
+  const usable = isForced && sound.length === 0 ? all : sound;
+  const covering = [...sound.map(toSealedAt), ...others];
   const uncovered = uncoveredRules(state, covering);
-  const coverage = coverageOf(state, phase, uncovered, input);
-  if (coverage === null) return waitFor(state, phase, uncovered, covering);
-  const sealed = selectCandidates(state, phase, all, blank, coverage);
+  const isShort = state.flushed !== null &&
+    usable.every(({ position }) => isBelowFlushed(state, position));
+  const coverage = coverageOf(state, phase, uncovered, isShort, input);
+  if (coverage === null) {
+    return waitFor(state, phase, { all, covering, uncovered, damage });
+  }
+  const awaited = isForced
+    ? []
+    : awaitedEvidence(state, phase, sound, others, input);
+  if (awaited.length > 0) {
+    return say(
+      "evidence",
+      `Waiting for the end of WAL on ${
+        nameNodes(awaited)
+      }, which shows whether the old primary has lost any`,
+    );
+  }
+  const choice = { others, coverage, uncovered, damage, input };
+  const kept = keptTarget(state, phase, usable);
+  if (kept) {
+    return grant(state, phase, kept, {
+      ...choice,
+      coverage: "forced",
+      sealed: usable,
+    });
+  }
+  const sealed = awaitsRestart(state, phase, input)
+    ? usable
+    : selectCandidates(state, phase, usable, others, coverage);
+  return chooseAmong(state, phase, { ...choice, sealed });
+}
+
+function chooseAmong(
+  state: ClusterState,
+  phase: SealingPhase,
+  choice: Choice,
+): Decision {
+  const { sealed, coverage, input } = choice;
   const best = mostAdvanced(sealed);
   if (!best) return say("no_data", "No sealed member has valid data");
   const lagBytes = coverage === "time" ? lagOf(state, best, input) : 0;
@@ -66,34 +129,77 @@ export function decideSealing(
         `and mode off gives up ${allowedBytes} at most`,
     );
   }
-  if (isTooEarly(state, phase, sealed, input)) {
+  if (isTooEarly(state, phase, input)) {
     const text = "Waiting for the reachable members to seal";
     return say(phase.attempt.kind, text);
   }
-  const able = sealed.filter((one) => mayWin(state, one, coverage));
+  const isRestart = awaitsRestart(state, phase, input);
+  const able = sealed.filter((one) =>
+    isRestart
+      ? one.member.id === targetOf(phase) && one.isAlive
+      : mayWin(state, one, coverage)
+  );
   const top = able.filter(({ position }) =>
     comparePositions(position, best.position) === 0
   );
   const winner = chooseWinner(state, phase, top);
+  if (isRestart && !winner) {
+    return say(
+      "restart",
+      `Waiting for node ${targetOf(phase)} to start again with all of its WAL${
+        state.paused
+          ? "; after pgraft ctl resume, another node may take over"
+          : ""
+      }`,
+    );
+  }
   if (!winner) return catchUpFor(state, phase, able, best, input);
-  if (awaitsSuccessor(state, phase, winner, sealed, input)) {
+  const forTarget = catchUpForTarget(state, phase, able, winner, input);
+  if (forTarget) return forTarget;
+  if (awaitsSuccessor(state, phase, winner, input)) {
     return say("planned", "Waiting for the switchover's target to seal");
   }
-  const command = grantTo(state, phase, winner, {
-    sealed,
-    blank,
-    coverage,
-    uncovered,
-    input,
-  });
-  return {
-    command,
-    findings: [{
-      member: winner.member.id,
-      code: "chosen",
-      text: command.why,
-    }],
-  };
+  return isReady(winner) ? grant(state, phase, winner, choice) : say(
+    "recovery",
+    `Node ${winner.member.id} has WAL that no running member has, and is still in recovery`,
+  );
+}
+
+/** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
+function awaitsRestart(
+  { paused }: ClusterState,
+  { attempt }: SealingPhase,
+  { observations, phaseMs }: PolicyInput,
+): boolean {
+  if (attempt.kind !== "restart") return false;
+  const seen = observations.get(attempt.target);
+  return paused || phaseMs < RESTART_WAIT_MS && seen?.agent === "alive" &&
+      seen.report?.state !== "failed";
+}
+
+/** The target of a forced failover, if it is a copy that was kept for WAL which its primary had lost (R38). */
+function keptTarget(
+  state: ClusterState,
+  { attempt }: SealingPhase,
+  sealed: readonly SealedMember[],
+): SealedMember | null {
+  if (attempt.kind !== "forced") return null;
+  const epoch = newestGrant(state)?.epoch ?? 0;
+  return sealed.find((one) =>
+    one.member.id === attempt.target && mayWin(state, one, "forced") &&
+    one.isRunning && holdsLostWal(state, one.position, epoch)
+  ) ?? null;
+}
+
+/** An operator who allows loss and names a target does not wait for a recovery that may never end. */
+function withoutLaggards(
+  { attempt }: SealingPhase,
+  sealed: readonly SealedMember[],
+  { phaseMs }: PolicyInput,
+): readonly SealedMember[] {
+  const isOver = attempt.kind === "forced" && attempt.target !== null &&
+    phaseMs >= SUCCESSOR_WAIT_MS;
+  return isOver && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
 }
 
 /** The report of a member that is sealed for an attempt. */
@@ -114,7 +220,8 @@ function sealReports(
     const report = seen?.report;
     if (report?.sealed !== epoch || report.incarnation === null) return [];
     const copy = { id: member.id, incarnation: report.incarnation };
-    return [{ member, copy, isAlive: seen?.agent === "alive", report }];
+    const isAlive = seen?.agent === "alive" && !report.isStopping;
+    return [{ member, copy, isAlive, report }];
   });
 }
 
@@ -123,7 +230,9 @@ function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
     const refusesLogins = report.loginsRefused !== undefined;
     const { position, replayLsn } = report;
     const logicalSlots = report.logicalSlots?.length ?? 0;
-    const traits = { refusesLogins, logicalSlots };
+    const isRunning = report.role === "standby";
+    const isShutDown = report.isShutDown === true;
+    const traits = { refusesLogins, logicalSlots, isRunning, isShutDown };
     return position === null
       ? []
       : [{ member, copy, isAlive, position, replayLsn, ...traits }];
@@ -143,11 +252,12 @@ function coverageOf(
   state: ClusterState,
   { attempt }: SealingPhase,
   uncovered: readonly SyncRule[],
+  isShort: boolean,
   input: PolicyInput,
 ): Coverage | null {
-  if (uncovered.length === 0) return "covered";
+  if (uncovered.length === 0 && !isShort) return "covered";
   if (attempt.kind === "forced") return "forced";
-  if (state.mode !== "off") return null;
+  if (state.mode !== "off" || isShort) return null;
   return isFencedByTime(state, uncovered, input) ? "time" : null;
 }
 
@@ -195,28 +305,26 @@ function lagOf(
  */
 function isTooEarly(
   state: ClusterState,
-  { attempt }: SealingPhase,
-  sealed: readonly SealedMember[],
+  { attempt, epoch }: SealingPhase,
   { phaseMs, observations }: PolicyInput,
 ): boolean {
-  if (attempt.kind === "automatic" || phaseMs >= PLANNED_WAIT_MS) return false;
-  const isSealed = (id: number): boolean =>
-    sealed.some(({ member }) => member.id === id);
-  const old = newestGrant(state)?.winner ?? null;
+  const isAsked = attempt.kind === "planned" || attempt.kind === "forced";
+  if (!isAsked || phaseMs >= PLANNED_WAIT_MS) return false;
+  const old = newestGrant(state)?.winner.id ?? 0;
   const awaited = attempt.kind === "forced" || attempt.target === null
     ? [...state.members.keys()]
-    : [old?.id ?? 0, attempt.target ?? 0];
-  return awaited.some((id) =>
-    id !== 0 && observations.get(id)?.agent === "alive" && !isSealed(id)
-  );
+    : [old, attempt.target];
+  return awaited.some((id) => {
+    const seen = observations.get(id);
+    return seen?.agent === "alive" && seen.report?.sealed !== epoch;
+  });
 }
 
 /** On a busy machine the old primary may seal long before the standby that is meant to take over (R32). */
 function awaitsSuccessor(
   state: ClusterState,
-  { attempt }: SealingPhase,
+  { attempt, epoch }: SealingPhase,
   winner: SealedMember,
-  sealed: readonly SealedMember[],
   { phaseMs, observations }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "planned" || phaseMs >= SUCCESSOR_WAIT_MS) return false;
@@ -229,12 +337,45 @@ function awaitsSuccessor(
   return awaited.some((id) => {
     const seen = observations.get(id);
     return seen?.agent !== "gone" && seen?.report?.role === "standby" &&
-      seen.silentMs < PLANNED_WAIT_MS &&
-      !sealed.some(({ member }) => member.id === id);
+      seen.silentMs < PLANNED_WAIT_MS && seen.report.sealed !== epoch;
   });
 }
 
-/** Cancels a catch-up whose source is dead. The target seals again at its current position. */
+/** The named target streams what it lacks from the member that would win otherwise (R32). */
+function catchUpForTarget(
+  state: ClusterState,
+  phase: SealingPhase,
+  able: readonly SealedMember[],
+  winner: SealedMember,
+  input: PolicyInput,
+): Decision | null {
+  const id = targetOf(phase);
+  if (id === null || id === winner.member.id) return null;
+  if (input.phaseMs >= SUCCESSOR_WAIT_MS) return null;
+  const { epoch, catchUp } = phase;
+  const text = `Node ${id} streams from node ${winner.member.id} what it lacks`;
+  if (catchUp?.target.id === id) {
+    const isAlive = input.observations.get(id)?.agent === "alive";
+    return isAlive ? say("catching_up", text) : null;
+  }
+  const target = able.find(({ member }) => member.id === id);
+  if (!target?.isRunning || !canCatchUp(state, target, winner)) return null;
+  return {
+    command: {
+      type: "catch_up",
+      epoch,
+      catchUp: {
+        source: winner.copy,
+        target: target.copy,
+        ...winner.position,
+        isOptional: true,
+      },
+    },
+    findings: [{ member: id, code: "catching_up", text }],
+  };
+}
+
+/** Cancels a catch-up whose source is dead, or that is optional and late. The target seals again where it is. */
 function abandonCatchUp(
   { epoch, catchUp }: SealingPhase,
   { observations, settings, phaseMs }: PolicyInput,
@@ -244,9 +385,10 @@ function abandonCatchUp(
   const silentMs = seen?.silentMs ?? phaseMs;
   const isLost = seen?.agent === "gone" ||
     silentMs >= settings.electionTimeoutMs;
-  if (!isLost) return null;
-  const text = `Node ${catchUp.source.id} is lost, from which node ` +
-    `${catchUp.target.id} streamed what it lacks`;
+  const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
+  if (!isLost && !isLate) return null;
+  const text = `Node ${catchUp.target.id} did not get what it lacks from ` +
+    `node ${catchUp.source.id}`;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ member: catchUp.target.id, code: "catch_up_lost", text }],
@@ -300,34 +442,71 @@ function catchUpFor(
 
 interface Choice {
   readonly sealed: readonly SealedMember[];
-  readonly blank: readonly SealedAt[];
+  /** The members that cover rules, and can't win. */
+  readonly others: readonly SealedAt[];
   readonly coverage: Coverage;
   readonly uncovered: readonly SyncRule[];
+  readonly damage: readonly Damage[];
   readonly input: PolicyInput;
 }
 
-function grantTo(
+function grant(
   state: ClusterState,
   { epoch }: SealingPhase,
   winner: SealedMember,
-  { sealed, blank, coverage, uncovered, input }: Choice,
-): Extract<ClusterCommand, { type: "grant" }> {
+  choice: Choice,
+): Decision {
+  const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
-  const isForced = coverage === "forced";
+  const why = whyChosen(winner, sealed);
   return {
-    type: "grant",
-    epoch,
-    winner: copy,
-    timeline: nextTimeline(state, input),
-    parent: position.epoch,
-    startLsn: position.lsn,
-    ...ruleFor(state, copy, input),
-    coverage,
-    sealed: [...sealed.map(toSealedAt), ...blank],
-    why: whyChosen(winner, sealed),
-    gaveUp: isForced ? uncovered.map(describeRule) : [],
-    atMs: input.wallMs,
+    command: {
+      type: "grant",
+      epoch,
+      winner: copy,
+      timeline: nextTimeline(state, input),
+      parent: position.epoch,
+      startLsn: position.lsn,
+      ...ruleFor(state, copy, input),
+      coverage,
+      sealed: [...sealed.map(toSealedAt), ...others],
+      why,
+      gaveUp: coverage === "forced" ? uncovered.map(describeRule) : [],
+      possibleLoss: possibleLossOf(state, position, choice),
+      damage: damage.map(({ text }) => text).join(". ") || null,
+      atMs: input.wallMs,
+    },
+    findings: [
+      { member: copy.id, code: "chosen", text: why },
+      ...damageFindings(damage),
+    ],
   };
+}
+
+function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
+  return damage.map(({ primary, text }) => ({
+    member: primary.member.id,
+    code: "damaged",
+    text,
+  }));
+}
+
+function possibleLossOf(
+  state: ClusterState,
+  position: Position,
+  { coverage, damage }: Choice,
+): string | null {
+  if (coverage === "time") return "the synchronous mode was off";
+  if (coverage === "covered") {
+    return damage.some(({ wasAlone }) => wasAlone)
+      ? "its disk lost WAL while commits waited for no standby"
+      : null;
+  }
+  return state.flushed && isBelowFlushed(state, position)
+    ? `it was forced at ${
+      formatPosition(position)
+    }, although standbys had flushed WAL up to ${formatPosition(state.flushed)}`
+    : "it was forced";
 }
 
 /**
@@ -393,27 +572,58 @@ function whyChosen(
   const rest = others.length === 0
     ? "; nobody else is sealed"
     : `; sealed beside it: ${others.join(", ")}`;
-  return `Node ${winner.member.id} has the highest position, ` +
+  const best = mostAdvanced(sealed) ?? winner;
+  const what = comparePositions(winner.position, best.position) === 0
+    ? "has the highest position"
+    : "was named by an operator";
+  return `Node ${winner.member.id} ${what}, ` +
     `${formatPosition(winner.position)}${rest}`;
 }
 
+/** Says what is missing. If waiting may not help, also what each copy holds and what the operator can do. */
 function waitFor(
-  { members }: ClusterState,
+  { members, flushed }: ClusterState,
   { epoch }: SealingPhase,
-  uncovered: readonly SyncRule[],
-  sealed: readonly Copy[],
+  { all, covering, uncovered, damage }: Pick<Choice, "uncovered" | "damage"> & {
+    readonly all: readonly SealedMember[];
+    readonly covering: readonly Copy[];
+  },
 ): Decision {
+  const sealed = [...covering, ...all.map(({ copy }) => copy)];
   const missing = [...members.keys()].filter((id) =>
     !hasCopy(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );
-  const rules = uncovered.map(describeRule).join("; ");
-  return say(
-    "uncovered",
-    `Epoch ${epoch} waits until no acknowledged commit can be missing: ` +
-      `not sealed yet: ${
-        missing.map((id) => `node ${id}`).join(", ")
-      }; and what is sealed does not cover ${rules}`,
+  if (uncovered.length > 0 && damage.length === 0) {
+    const rules = uncovered.map(describeRule).join("; ");
+    return say(
+      "uncovered",
+      `Epoch ${epoch} waits until no acknowledged commit can be missing: ` +
+        `not sealed yet: ${
+          missing.map((id) => `node ${id}`).join(", ")
+        }; and what is sealed does not cover ${rules}`,
+    );
+  }
+  const holdings = all.map(({ member, position }) =>
+    `node ${member.id} has WAL up to ${formatPosition(position)}`
   );
+  const text = [
+    "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
+    ...flushed
+      ? [`Standbys had flushed WAL up to ${formatPosition(flushed)}`]
+      : [],
+    `Now ${holdings.join("; ") || "no node has valid data"}`,
+    ...missing.length > 0
+      ? [`Start ${nameNodes(missing)}, which may have more`]
+      : [],
+    "To go on with the best copy and accept the loss: pgraft ctl failover --allow-data-loss",
+  ].join(". ");
+  return {
+    command: null,
+    findings: [
+      { member: null, code: "wal_lost", text },
+      ...damageFindings(damage),
+    ],
+  };
 }
 
 function say(code: string, text: string): Decision {

@@ -99,10 +99,6 @@ Deno.test("who must not win covers and is a source; the best of the others strea
     "grant",
     2,
   ]);
-  assertEquals(outcome(membersSealedAt({ 3: 100, 1: 90 }), state), [
-    "catch_up",
-    1,
-  ]);
 });
 
 Deno.test("a target that streams is not changed for another one (R16)", () => {
@@ -353,18 +349,17 @@ Deno.test("a switchover waits for its target and the old primary, and goes back 
   const all = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   assertEquals(outcome(all, state(3), 0), ["grant", 3]);
   assertEquals(outcome(all, state(null), 0), ["grant", 2]);
-  // The target lacks the end of the log: another who has it, else the old primary.
+  // The target lacks the end of the log: it streams it first. If that takes too long, another wins.
+  const lacking = membersSealedAt({ 1: 100, 2: 100, 3: 9 });
+  assertEquals(outcome(lacking, state(3), 0), ["catch_up", 3]);
+  assertEquals(outcome(lacking, state(3), 8000), ["grant", 2]);
   assertEquals(
-    outcome(membersSealedAt({ 1: 100, 2: 100, 3: 9 }), state(3), 0),
+    outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 8000),
     [
       "grant",
-      2,
+      1,
     ],
   );
-  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 0), [
-    "grant",
-    1,
-  ]);
   const dead = {
     ...membersSealedAt({ 1: 100, 2: 100 }),
     3: unheard("gone", 5),
@@ -374,7 +369,7 @@ Deno.test("a switchover waits for its target and the old primary, and goes back 
 
 Deno.test("a switchover on a starved machine waits for its standbys, although the old primary has sealed first (R32)", () => {
   const slow = {
-    ...membersSealedAt({ 1: 100 }),
+    1: alive(sealedReport(1, 100, { role: "none", isShutDown: true })),
     2: alive(report(2)),
     3: unheard("silent", 1500, report(3)),
   };
@@ -422,8 +417,13 @@ Deno.test("who leaves, or has a copy that is not known, does not win (R3, R18)",
     3,
   ]);
   const fresh = {
-    ...membersSealedAt({ 1: 90 }),
+    ...membersSealedAt({ 1: 100, 3: 90 }),
     2: alive(sealedReport(2, 100, { incarnation: 21 })),
   };
-  assertEquals(outcome(fresh), ["catch_up", 1]);
+  const members = membersById(
+    member(1, { tags: { nofailover: true } }),
+    member(2),
+    member(3),
+  );
+  assertEquals(outcome(fresh, sealingState({ members })), ["catch_up", 3]);
 });

@@ -2,6 +2,7 @@ import {
   type ClusterState,
   currentPrimary,
   type MemberId,
+  newestGrant,
   newestRule,
   type SyncRule,
 } from "../cluster/mod.ts";
@@ -57,7 +58,7 @@ export function describeService(
   observations: Observations,
   group: GroupView,
 ): Service {
-  return withoutLeader(group) ?? withoutPrimary(state) ??
+  return withoutLeader(group) ?? withoutPrimary(state, observations) ??
     withPrimary(state, observations, group);
 }
 
@@ -96,7 +97,10 @@ function withoutLeader(group: GroupView): Service | null {
   );
 }
 
-function withoutPrimary(state: ClusterState): Service | null {
+function withoutPrimary(
+  state: ClusterState,
+  observations: Observations,
+): Service | null {
   const { phase } = state;
   switch (phase.kind) {
     case "unformed":
@@ -115,10 +119,16 @@ function withoutPrimary(state: ClusterState): Service | null {
       );
     case "granted": {
       const id = currentPrimary(state)?.id ?? 0;
+      const waits = newestGrant(state)?.promoted &&
+        countStreaming(newestRule(state), observations, id) <
+          (newestRule(state)?.required ?? 0);
+      const causes = waits ? whyStandbysAreMissing(state, observations) : "";
       return stopped(
         "no_primary",
-        `Not writable: node ${id} becomes the primary`,
-        null,
+        `Not writable: node ${id} becomes the primary${
+          causes && ", and waits for a standby"
+        }`,
+        causes || null,
       );
     }
     case "open":
@@ -165,16 +175,39 @@ function withPrimary(
       "End idle sessions, or raise max_connections",
     );
   }
+  if (seen.report?.lost && seen.report.lostEpoch === primary.epoch) {
+    return stopped(
+      "primary_silent",
+      `Not known to be writable: node ${id} is the primary. ${seen.report.lostDetail}`,
+      `Look at the disk and the load of node ${id}; pgraft ctl explain says why it is not replaced`,
+    );
+  }
   const rule = newestRule(state);
   const streaming = countStreaming(rule, observations, id);
   if (rule !== null && streaming < rule.required) {
     return stopped(
       "commits_wait",
       `Reads work on node ${id}, commits wait: ${rule.required} standbys must confirm them and ${streaming} stream`,
-      "Bring a standby back, or see synchronous_mode in docs/failover.md",
+      [
+        whyStandbysAreMissing(state, observations),
+        "Bring a standby back, or see synchronous_mode in docs/failover.md",
+      ].filter(Boolean).join(". "),
     );
   }
   return writable(state, id, spareNodes(state, rule, streaming, group));
+}
+
+/** What keeps each standby of the sync rule from streaming, in its own words. */
+function whyStandbysAreMissing(
+  state: ClusterState,
+  observations: Observations,
+): string {
+  return (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
+    const seen = observations.get(id);
+    if (seen?.agent !== "alive") return `Node ${id}: its agent does not answer`;
+    const { state, trouble } = seen.report ?? {};
+    return state === "streaming" ? [] : `Node ${id}: ${trouble ?? state}`;
+  }).join(". ");
 }
 
 function whyUnknown(seen: Observation | undefined): string {
@@ -188,7 +221,14 @@ function countStreaming(
   observations: Observations,
   primaryId: MemberId,
 ): number {
-  const views = observations.get(primaryId)?.report?.primary?.standbys ?? [];
+  const primary = observations.get(primaryId)?.report?.primary;
+  if (primary?.isBlind) {
+    return (rule?.standbys ?? []).filter(({ id }) => {
+      const seen = observations.get(id);
+      return seen?.agent === "alive" && seen.report?.following?.streaming;
+    }).length;
+  }
+  const views = primary?.standbys ?? [];
   const isNamed = (id: MemberId): boolean =>
     rule?.standbys.some((copy) => copy.id === id) ?? false;
   return views.filter(({ copy, streaming }) => streaming && isNamed(copy.id))

@@ -7,6 +7,12 @@ import type {
   Timeline,
 } from "../cluster/mod.ts";
 
+/** The WAL that a copy has beyond the cluster's history. */
+export interface DivergedWal {
+  readonly sinceLsn: Lsn;
+  readonly mayBeAcknowledged: boolean;
+}
+
 /**
  * The next action of an agent on its PostgreSQL. Every step can be repeated, and the agent may crash during any of
  * them: the next step is always planned from the observed state.
@@ -16,6 +22,8 @@ export type AgentStep =
   | { readonly kind: "idle"; readonly isHealthy: false; readonly why: string }
   /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
+  /** Keeps a copy that has WAL which its primary had lost, until an operator decides (R38). */
+  | { readonly kind: "keep"; readonly why: string }
   /** Waits until the primary reports the checkpoint that a rewind needs (T17). */
   | { readonly kind: "await_checkpoint"; readonly source: MemberId }
   /** Writes the pledge with fsync (R12). */
@@ -76,8 +84,16 @@ export type AgentStep =
     /** Maps each role to its password verifier. */
     readonly members: ReadonlyMap<string, string>;
   }
-  /** Waits until all complete records are replayed, and terminates sessions that block replay (R13). */
-  | { readonly kind: "finish_replay" }
+  /** Resumes a paused replay, and terminates the sessions that block it (R13, R40). */
+  | { readonly kind: "unblock_replay" }
+  /** Copies WAL that the upstream no longer has from the archive into `pg_wal` (R41). */
+  | {
+    readonly kind: "fetch_wal";
+    readonly epoch: Epoch;
+    readonly fromLsn: Lsn;
+    /** From here on the upstream can stream. */
+    readonly toLsn: Lsn;
+  }
   /** Saves the epoch that the local data belongs to. */
   | { readonly kind: "own"; readonly epoch: Epoch }
   /** Promotes to a timeline of that number (R17, R19). */
@@ -114,8 +130,7 @@ export type AgentStep =
     readonly kind: "rewind";
     readonly epoch: Epoch;
     readonly source: MemberId;
-    readonly sinceLsn: Lsn;
-    readonly from: Epoch;
+    readonly lost: DivergedWal;
   }
   /** Clones a new copy, as a job (R4). */
   | {
@@ -123,7 +138,7 @@ export type AgentStep =
     readonly epoch: Epoch;
     readonly source: MemberId;
     /** Where the old copy diverged, so that the discarded WAL can be counted; null if it has not. */
-    readonly lost: { readonly sinceLsn: Lsn; readonly from: Epoch } | null;
+    readonly lost: DivergedWal | null;
   };
 
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
@@ -144,5 +159,5 @@ export function isPledging(step: AgentStep): boolean {
 /** Whether the step only waits for the next observation. */
 export function isWaiting({ kind }: AgentStep): boolean {
   return kind === "idle" || kind === "await_leave" ||
-    kind === "await_checkpoint";
+    kind === "await_checkpoint" || kind === "keep";
 }

@@ -101,20 +101,31 @@ export type DataView =
     readonly isForeign?: true;
   };
 
+/** Where the whole records in `pg_wal` end, as read from the files (R37). */
+export interface WalEnd {
+  readonly lsn: Lsn;
+  readonly timeline: Timeline;
+  /** Whether recovery needs WAL beyond this before the data is consistent. */
+  readonly isShort: boolean;
+}
+
 /** The last observed state of the local PostgreSQL. */
 export type ServerView =
   /** No PostgreSQL process is left. */
-  | { readonly kind: "stopped" }
+  | { readonly kind: "stopped"; readonly end?: WalEnd }
   /** Processes are left without a postmaster (R23). */
   | { readonly kind: "leftovers" }
-  | { readonly kind: "starting" }
-  /** PostgreSQL does not respond in time, or never will. */
+  /** It accepts no sessions yet, or no longer. */
   | {
-    readonly kind: "hung";
-    readonly detail: string;
-    /** How long PostgreSQL has not responded; absent if the problem is another one. */
-    readonly silentMs?: number;
+    readonly kind: "starting";
+    readonly end?: WalEnd;
+    /** Roughly how far recovery has come; absent before it replays. */
+    readonly replayLsn?: Lsn;
+    /** Whether a walreceiver runs. */
+    readonly receiver?: boolean;
   }
+  /** Only a restart helps. A primary that is merely slow is `failing` instead. */
+  | { readonly kind: "hung"; readonly detail: string }
   | StandbyServer
   | PrimaryServer;
 
@@ -123,12 +134,16 @@ export interface StandbyServer {
   readonly kind: "standby";
   /** The flushed LSN, never below the replayed one (T12). */
   readonly endLsn: Lsn;
-  readonly replayLsn: Lsn;
   /**
-   * All complete records are replayed (R13). If nothing was received since the start, this is never concluded from
-   * the receive position, because pg_wal may hold more.
+   * Whether `endLsn` was read from the files, and is the end of the last whole record. It is not while the standby
+   * streams, nor while the files are being read (R13).
    */
+  readonly isEndKnown: boolean;
+  readonly replayLsn: Lsn;
+  /** Whether replay has reached `endLsn`. */
   readonly replayDone: boolean;
+  /** Whether replay waits for sessions that conflict with it. */
+  readonly isReplayBlocked: boolean;
   /**
    * Whether a walreceiver runs, or may start at any moment because `primary_conninfo` is in effect. In both cases the
    * standby may still confirm commits. Changed files do not count until PostgreSQL has reloaded them.
@@ -143,8 +158,10 @@ export interface StandbyServer {
   readonly timeline: Timeline;
   /** The number of sessions other than the agent's. */
   readonly sessions: number;
-  /** Why the upstream can no longer serve this standby, according to its report; null if it can. */
-  readonly broken: string | null;
+  /** How long it has had nothing left to replay, and no message from the upstream. 0 while it streams. */
+  readonly unreachedMs: number;
+  /** Why it answers no query, so that the rest comes from its files and processes; null if it does (R37). */
+  readonly unanswered: string | null;
 }
 
 /** A server that has been promoted. */
@@ -157,6 +174,10 @@ export interface PrimaryServer {
   /** How long each other member has not been streaming. */
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
   readonly syncWaiters: number;
+  /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
+  readonly confirmedLsn: Lsn;
+  /** Why it answers no query, so that the rest is what it said last; null if it does (R37). */
+  readonly unanswered: string | null;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing:
     | { readonly reason: EpochEndReason; readonly detail: string }
@@ -207,7 +228,7 @@ export interface LocalView {
   readonly barrier: number;
   /** The existing replication slots. */
   readonly slots: readonly string[];
-  /** Those that keep WAL while nobody streams from them. */
+  /** Those that hold back vacuum while nobody streams from them. */
   readonly idleSlots?: readonly string[];
   readonly logins: Logins;
   /** Whether the current primary does not accept this member's role yet, which prevents a clone or rewind. */
@@ -224,6 +245,14 @@ export interface LocalView {
   readonly source: SourceView;
   /** The epoch for which a rewind failed; 0 for none. */
   readonly rewindFailed: Epoch;
+  /** The oldest LSN that the upstream can stream; null if unknown. */
+  readonly upstreamOldestLsn: Lsn | null;
+  /** Whether there is an archive, and it has not turned out to lack the WAL that this copy needs next. */
+  readonly mayFetchWal: boolean;
+  /** Whether fewer than k standbys of the sync rule stream, so that commits wait. */
+  readonly areCommitsWaiting: boolean;
+  /** Whether somebody else has shut down the primary that this agent had seen running. */
+  readonly isShutDownByHand: boolean;
   /** How often in a row the server could not start from its data. */
   readonly failedStarts: number;
   /** How often in a row the last kind of step failed. */

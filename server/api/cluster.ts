@@ -1,4 +1,4 @@
-import { backupHealthToJson } from "./backup_status.ts";
+import { describePatience } from "../../pg/cluster/mod.ts";
 import { type GroupView, whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
@@ -24,6 +24,7 @@ import {
   STATUS_RESPONSE,
   type StatusJson,
 } from "../schemas/mod.ts";
+import { backupHealthToJson } from "./backup_status.ts";
 import { type NodeContext, raftStatus, requireHa } from "./context.ts";
 import {
   defineRoute,
@@ -127,9 +128,12 @@ function raftToJson(raft: RaftStatus): StatusJson["raft"] {
 }
 
 /** The cluster as a node sees it, for `/v1/cluster`. */
-export function clusterToJson(context: NodeContext): Required<ClusterJson> {
+export function clusterToJson(
+  context: NodeContext,
+): ClusterJson & Required<Pick<ClusterJson, "backup">> {
   const raft = raftStatus(context);
   const ha = context.ha();
+  const patience = ha && describePatience(ha.state(), Date.now());
   return {
     name: context.clusterName,
     leader_id: raft.leaderId,
@@ -137,6 +141,7 @@ export function clusterToJson(context: NodeContext): Required<ClusterJson> {
     // A leader steps down, and a follower forgets its leader, within an election timeout.
     has_quorum: raft.leaderId !== 0,
     paused: ha?.state().paused ?? false,
+    ...patience && { patience },
     service: serviceStatusOf(context, raft),
     primary: ha ? primaryToJson(ha) : null,
     sync: ha ? syncToJson(ha) : null,
@@ -239,9 +244,17 @@ export function reachableMembers(context: NodeContext): number[] {
     .map(({ id }) => id);
 }
 
-function isReachable(context: NodeContext, member: MemberStatus): boolean {
+/** An idle peer pings four times in this time. */
+const PEER_SILENCE_MS = 1000;
+
+/** Whether data has come from a member lately. A silent member is as missing as one that refuses connections. */
+export function isReachable(
+  context: Pick<NodeContext, "id" | "peer">,
+  member: MemberStatus,
+): boolean {
   if (member.id === context.id) return true;
-  return member.active ?? (!member.gone && context.peer(member.id) !== null);
+  const silentMs = context.peer(member.id)?.lastContactMs ?? Infinity;
+  return member.active ?? (!member.gone && silentMs <= PEER_SILENCE_MS);
 }
 
 /** The leader uses a member's last response. Other nodes use the last data received from it. */

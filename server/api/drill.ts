@@ -46,7 +46,7 @@ export function drillRoute(context: NodeContext): Route {
       return respondWith(DRILL_RESPONSE, {
         ...next,
         record: record &&
-          historyRecordToJson(context.machine.cluster(), record),
+          historyRecordToJson(record),
         crashed: id,
         acknowledged_lsn: lsn,
       });

@@ -294,7 +294,7 @@ async function handleSwitchover(
   return respondWith(NEW_PRIMARY_RESPONSE, {
     primary,
     epoch,
-    record: record ? historyRecordToJson(ha.state(), record) : null,
+    record: record ? historyRecordToJson(record) : null,
   });
 }
 
@@ -316,7 +316,7 @@ async function handleFailover(
   return respondWith(NEW_PRIMARY_RESPONSE, {
     primary,
     epoch,
-    record: record ? historyRecordToJson(ha.state(), record) : null,
+    record: record ? historyRecordToJson(record) : null,
   });
 }
 

@@ -11,6 +11,7 @@ Deno.test("a node explains itself while there is no database, and has no history
       paused: false,
       mode: "quorum",
       rules: [],
+      flushed: null,
       next: null,
       findings: [{
         member: null,

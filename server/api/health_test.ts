@@ -61,6 +61,7 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
       hasCheckpoint: true,
       handover: 0,
       syncWaiters: 0,
+      confirmedLsn: 0,
       admitted: [],
     },
   });

@@ -45,7 +45,7 @@ import { tokenRoutes } from "./tokens.ts";
 import { watchRoutes } from "./watch.ts";
 import type { WatchHub } from "./watch_hub.ts";
 
-export { availabilityOf, clusterToJson } from "./cluster.ts";
+export { availabilityOf, clusterToJson, isReachable } from "./cluster.ts";
 export {
   type LeaderOperation,
   type NodeContext,

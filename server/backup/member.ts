@@ -4,6 +4,8 @@ import {
   type ArchiveCommand,
   type ArchiveState,
   parseWalHistory,
+  targetProblems,
+  type WalArchive,
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { type ClusterState, grantOf } from "../../pg/cluster/mod.ts";
@@ -121,4 +123,13 @@ export async function queryWalEnd(
     throw new Error(`This node no longer serves in epoch ${epoch}`);
   }
   return requireLsn(row?.lsn);
+}
+
+/** This member's target, if all archiving members can use it; else null. */
+export function readyTargetOf(
+  { state, ha, config }: BackupMember,
+): Pick<WalArchive, "target" | "marker"> | null {
+  const own = state().targets[config.node.id];
+  const problems = targetProblems(state(), archivingMembers(ha.state()));
+  return own?.kind === "usable" && problems.length === 0 ? own : null;
 }

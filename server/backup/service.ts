@@ -10,6 +10,7 @@ import { logger } from "../observe/mod.ts";
 import { createCommandHandover } from "./archive_command.ts";
 import { createArchiver, manageArchive } from "./archiver.ts";
 import { createWalBacklog } from "./backlog.ts";
+import { createArchivedWalReader } from "./catch_up.ts";
 import { createArchiveClone } from "./clone.ts";
 import { createJobWorker } from "./jobs.ts";
 import {
@@ -28,7 +29,8 @@ const STOP_WAIT_MS = 5000;
 const LOG = logger("backup");
 
 /** Archiving and backups on one data member. It stops with its node. */
-export interface BackupService extends Pick<AgentPorts, "copyFromArchive"> {
+export interface BackupService
+  extends Pick<AgentPorts, "copyFromArchive" | "readArchivedWal"> {
   /** Reads a segment that another member asks for. */
   serveWal(name: string): Promise<Uint8Array<ArrayBuffer> | null>;
   /** Waits for the steps to end, once the node's signal is aborted. */
@@ -97,6 +99,7 @@ export function startBackupService(member: BackupMember): BackupService {
   return {
     serveWal: backlog.serve,
     copyFromArchive: createArchiveClone(member, targets),
+    readArchivedWal: createArchivedWalReader(member, targets),
     stopped: async () =>
       void await withTimeout(running, {
         clock: member.ha.clock,

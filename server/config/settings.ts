@@ -137,12 +137,20 @@ export const CLUSTER_SETTINGS = {
     help:
       "How much WAL an automatic failover may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
   }),
+  stallTimeoutMs: defineSetting({
+    key: "stall_timeout",
+    type: durationType({ min: 1000, max: 600_000 }, "s"),
+    default: "5s",
+    help:
+      "How long a primary that is slow but alive gets before it is replaced; used at bootstrap only, after which the replicated value applies",
+  }),
 };
 
 /** The keys of the `[cluster]` settings that are replicated to all members after bootstrap. */
 export const CLUSTER_SETTING_NAMES: readonly string[] = [
   CLUSTER_SETTINGS.synchronousMode.key,
   CLUSTER_SETTINGS.maximumLagBytes.key,
+  CLUSTER_SETTINGS.stallTimeoutMs.key,
 ];
 
 /** `[raft]`: consensus between the nodes. */

@@ -1,11 +1,7 @@
+import { commandWord } from "../../base/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/hba/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
-import {
-  commandWord,
-  type Diagnoses,
-  doctorProblem,
-  doctorWarning,
-} from "./diagnosis.ts";
+import { type Diagnoses, doctorProblem, doctorWarning } from "./diagnosis.ts";
 import type { ClusterFacts } from "./facts.ts";
 
 const EXPLAIN = "pgraft ctl explain";

@@ -1,6 +1,5 @@
-import { quoteIdentifier } from "../../base/mod.ts";
+import { commandWord, quoteIdentifier } from "../../base/mod.ts";
 import {
-  commandWord,
   type Diagnoses,
   doctorProblem,
   doctorWarning,

@@ -21,13 +21,6 @@ export function doctorProblem(
   return { severity: "problem", member, text, command };
 }
 
-/** Quotes a word of a suggested command. Database users choose some of the names, and an operator pastes them. */
-export function commandWord(text: string): string {
-  return /^[\w./:=-]+$/.test(text)
-    ? text
-    : `'${text.replaceAll("'", "'\\''")}'`;
-}
-
 /** Formats a size for a finding. */
 export function wholeMegabytes(bytes: number): string {
   return `${Math.round(bytes / 1024 ** 2)} MB`;

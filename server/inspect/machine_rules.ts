@@ -1,6 +1,5 @@
-import { splitHostPort } from "../../base/mod.ts";
+import { commandWord, splitHostPort } from "../../base/mod.ts";
 import {
-  commandWord,
   type Diagnoses,
   doctorProblem,
   doctorWarning,

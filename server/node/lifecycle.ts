@@ -1,13 +1,9 @@
 import {
-  configAfterRestore,
-  forgetRestoreOnceFounded,
-} from "./restored_node.ts";
-import { startNodeBackups } from "./backups.ts";
-import {
   every,
   formatHostPort,
   type HostPort,
   messageOf,
+  present,
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
@@ -38,6 +34,7 @@ import {
   type MemberInfo,
 } from "../state/mod.ts";
 import { type ApiServer, serveApi } from "./api_server.ts";
+import { startNodeBackups } from "./backups.ts";
 import {
   bootstrapCluster,
   joinCluster,
@@ -67,6 +64,10 @@ import { createNodeContext } from "./node_context.ts";
 import { createNodeEventRecorder, startEventPolling } from "./node_events.ts";
 import { ownPublicKey } from "./peer_access.ts";
 import { checkPortsAvailable } from "./port_checks.ts";
+import {
+  configAfterRestore,
+  forgetRestoreOnceFounded,
+} from "./restored_node.ts";
 import { startNodeRouter } from "./routing.ts";
 import { serviceStatus } from "./service_status.ts";
 import {
@@ -350,6 +351,9 @@ async function beginHa(
     archive: {
       copyFromArchive: async (...how) =>
         await node.backups?.copyFromArchive(...how) ?? false,
+      hasArchive: () => machine.archive().archive !== null,
+      readArchivedWal: (...range) =>
+        present(node.backups, "the backup service").readArchivedWal(...range),
       keepsUnarchivedWal: () => machine.archive().command !== null,
     },
     isRemoved: () => node.stage === "removed",

@@ -76,7 +76,7 @@ export function createNodeContext(
     peer: (id) => {
       const stats = node.relay.http().stats().get(id);
       if (!stats) return null;
-      return { lastContactMs: stats.receivingSinceMs === null ? null : 0 };
+      return { lastContactMs: stats.silentMs };
     },
     proposalEnded: (code) =>
       node.metrics.proposalEnded(

@@ -60,6 +60,7 @@ const PEERS: PeersStats = new Map([
   [2, {
     address: "127.0.0.1:7402",
     receivingSinceMs: 5,
+    silentMs: 0,
     sending: false,
     sendingBulk: false,
     queuedMessages: 3,
@@ -71,6 +72,7 @@ const PEERS: PeersStats = new Map([
   [3, {
     address: null,
     receivingSinceMs: null,
+    silentMs: null,
     sending: true,
     sendingBulk: false,
     queuedMessages: 0,

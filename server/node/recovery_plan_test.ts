@@ -40,6 +40,7 @@ function stateIn(phase: ClusterPhase): ClusterState {
       parent: 0,
       startLsn: 0,
       promoted: true,
+      proof: "standbys",
     }],
     rules: [{ number: 1, epoch: 1, primary: one, standbys, required: 1 }],
     lastRule: 1,

@@ -46,6 +46,7 @@ const GRANT: Grant = {
   parent: 3,
   startLsn: 0,
   promoted: true,
+  proof: "standbys",
 };
 const RECORD: HistoryRecord = {
   epoch: 4,
@@ -59,6 +60,8 @@ const RECORD: HistoryRecord = {
   sealed: [],
   why: "",
   gaveUp: [],
+  possibleLoss: null,
+  damage: null,
   lostAtMs: 1000,
   detectedAtMs: 1010,
   grantedAtMs: 1020,
@@ -210,7 +213,11 @@ const CASES: readonly Case[] = [
       configs: [{
         version: 1,
         parameters: { primary_conninfo: "password=secret", jit: "off" },
-        cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
+        cluster: {
+          synchronousMode: "quorum",
+          maximumLagBytes: 0,
+          stallTimeoutMs: 5000,
+        },
         hba: [],
         author: "a",
         comment: "",
@@ -218,7 +225,7 @@ const CASES: readonly Case[] = [
       }],
     }),
     want: [
-      "config: Version 1 of the configuration: jit, maximum_lag_on_failover, primary_conninfo, synchronous_mode",
+      "config: Version 1 of the configuration: jit, maximum_lag_on_failover, primary_conninfo, stall_timeout, synchronous_mode",
     ],
   },
   {

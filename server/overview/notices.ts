@@ -6,7 +6,13 @@ import {
 
 /** Whoever comes to work learns of the night's failover. */
 const FAILOVER_SHOWN_MS = 86_400_000;
-const PLANNED_REASONS = ["founding", "switchover", "upgrade"];
+const PLANNED_REASONS = [
+  "founding",
+  "switchover",
+  "requested",
+  "restart",
+  "upgrade",
+];
 
 /** A later change that lost nothing must not hide one that may have. */
 function* failoverNotice(
@@ -48,7 +54,37 @@ function* failoverNotice(
   };
 }
 
+function* damageNotices(
+  { changes, nowMs }: Situation,
+): Generator<FoundTrouble> {
+  const record = changes.findLast(({ damage, lost_at_ms: atMs }) =>
+    damage !== null && nowMs - atMs < FAILOVER_SHOWN_MS
+  );
+  if (!record) return;
+  yield {
+    kind: "damage",
+    severity: "warning",
+    member_id: null,
+    title: "a disk has lost writes",
+    text:
+      `${record.damage}. That copy is replaced by a clone. Check the disk before you trust it again`,
+    command: "pgraft ctl history",
+    since_ms: record.lost_at_ms,
+  };
+}
+
 function* switchNotices({ cluster }: Situation): Generator<FoundTrouble> {
+  if (cluster.patience) {
+    yield {
+      kind: "patience",
+      severity: "warning",
+      member_id: null,
+      title: "failovers repeat, so the cluster is more patient",
+      text:
+        `${cluster.patience}. Look for what makes all nodes slow, or raise stall_timeout`,
+      command: "pgraft ctl history",
+    };
+  }
   if (cluster.paused) {
     yield {
       kind: "paused",
@@ -104,6 +140,7 @@ function* jobNotices({ jobs, backupJob }: Situation): Generator<FoundTrouble> {
 export function clusterNotices(situation: Situation): FoundTrouble[] {
   return [
     ...failoverNotice(situation),
+    ...damageNotices(situation),
     ...switchNotices(situation),
     ...jobNotices(situation),
   ];

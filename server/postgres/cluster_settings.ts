@@ -7,7 +7,8 @@ import {
 } from "../config/mod.ts";
 import { Problem } from "../request/mod.ts";
 
-const { synchronousMode: MODE, maximumLagBytes: LAG } = CLUSTER_SETTINGS;
+const { synchronousMode: MODE, maximumLagBytes: LAG, stallTimeoutMs: STALL } =
+  CLUSTER_SETTINGS;
 
 /** New values of cluster-wide settings, in the syntax of `[cluster]`. */
 export type ClusterChanges = Readonly<Record<string, string>>;
@@ -27,12 +28,13 @@ export function parseClusterChanges(
     throw new Problem(
       "bad_request",
       `${JSON.stringify(unknown)} is no setting of the cluster; there are ${
-        CLUSTER_SETTING_NAMES.join(" and ")
+        CLUSTER_SETTING_NAMES.join(", ")
       }`,
     );
   }
   const mode = changes[MODE.key];
   const lag = changes[LAG.key];
+  const stall = changes[STALL.key];
   return {
     ...mode === undefined
       ? {}
@@ -40,6 +42,9 @@ export function parseClusterChanges(
     ...lag === undefined
       ? {}
       : { maximumLagBytes: read(LAG.key, LAG.type, lag) },
+    ...stall === undefined
+      ? {}
+      : { stallTimeoutMs: read(STALL.key, STALL.type, stall) },
   };
 }
 
@@ -54,11 +59,12 @@ function read<T>(name: string, type: SettingType<T>, text: string): T {
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(
-  { synchronousMode, maximumLagBytes }: ClusterSettings,
+  { synchronousMode, maximumLagBytes, stallTimeoutMs }: ClusterSettings,
 ): Record<string, string> {
   return {
     [MODE.key]: MODE.type.format(synchronousMode),
     [LAG.key]: LAG.type.format(maximumLagBytes),
+    [STALL.key]: STALL.type.format(stallTimeoutMs),
   };
 }
 

@@ -93,7 +93,10 @@ export interface HaOptions {
   readonly clock: Clock;
   /** This node's PostgreSQL; null for a witness. */
   readonly local: LocalPostgres | null;
-  readonly archive: Pick<AgentPorts, "copyFromArchive" | "keepsUnarchivedWal">;
+  readonly archive: Pick<
+    AgentPorts,
+    "copyFromArchive" | "hasArchive" | "readArchivedWal" | "keepsUnarchivedWal"
+  >;
   http(): HttpTransport;
   state(): ClusterState;
   /** Whether this node was removed from the group. */
@@ -243,6 +246,8 @@ async function refuseBadDirectory(
 type PeerAgentPorts = Pick<
   AgentPorts,
   | "isAgentLost"
+  | "silentMsOf"
+  | "reportOf"
   | "isStreaming"
   | "awaitsCheckpoint"
   | "sourceOf"
@@ -375,7 +380,10 @@ async function beginAgent(
     canRewind: local.binaries.hasRewind,
     address: advertise,
     mode: config.cluster.synchronousMode,
-    maximumLagBytes: config.cluster.maximumLagBytes,
+    cluster: {
+      maximumLagBytes: config.cluster.maximumLagBytes,
+      stallTimeoutMs: config.cluster.stallTimeoutMs,
+    },
     parameters: config.postgresql.parameters,
     hba: config.postgresql.hba,
     adopt: config.cluster.adopt,
@@ -435,6 +443,8 @@ function peerAgentPorts(
     reports.isLost(id) ? null : reports.report(id);
   return {
     isAgentLost: (id) => reports.isLost(id),
+    silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
+    reportOf: report,
     isStreaming(id, epoch): boolean {
       const following = report(id)?.following;
       return following?.epoch === epoch && following.streaming;

@@ -1,4 +1,4 @@
-import { formatLsn } from "../../base/mod.ts";
+import { commandWord, formatLsn, quoteIdentifier } from "../../base/mod.ts";
 import {
   type ClusterState,
   type ConfigVersion,
@@ -42,7 +42,6 @@ import {
   formatClusterSettings,
 } from "./cluster_settings.ts";
 import type { HighAvailability } from "./ha.ts";
-import { possibleLossOf } from "./possible_loss.ts";
 import { describeHookFailure } from "./role_hook.ts";
 
 /** A member's `trouble` while it sends no reports. */
@@ -115,7 +114,9 @@ export function memberPostgresToJson(
       : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard ? report?.trouble ?? null : AGENT_IS_SILENT,
+    trouble: isHeard
+      ? report?.trouble ?? subscriptionTrouble(state, report)
+      : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
@@ -123,6 +124,27 @@ export function memberPostgresToJson(
     role_change: roleChangeToJson(report?.roleChange),
     tags: tagsToJson(member.tags),
   };
+}
+
+/** Names the subscriptions of one database that a failover would cost rows, and the command that mends them (T40). */
+function subscriptionTrouble(
+  { members }: ClusterState,
+  report: AgentReport | null,
+): string | null {
+  const all = report?.unsafeSubscriptions ?? [];
+  const database = all[0]?.database;
+  if (database === undefined || members.size < 2) return null;
+  const names = all.filter((one) => one.database === database)
+    .map(({ name }) => quoteIdentifier(name));
+  const sql = names.map((name) =>
+    `alter subscription ${name} set (synchronous_commit = on)`
+  ).join("; ");
+  return `The subscription ${
+    names.join(", ")
+  } confirms rows to its publisher before a standby has them, so a failover would lose rows without an error. ` +
+    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${
+      commandWord(sql)
+    }`;
 }
 
 /** Returns why no client can log in on the primary, or null. */
@@ -319,6 +341,8 @@ export function explainToJson(
     paused: state.paused,
     mode: state.mode,
     rules: state.rules.map(describeRule),
+    flushed: state.flushed &&
+      { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
     findings: decision.findings,
     members: explainMembers(state, input),
@@ -329,19 +353,11 @@ export function explainToJson(
 export function historyToJson(
   ha: HighAvailability,
 ): JsonOf<typeof HISTORY_RESPONSE> {
-  const state = ha.state();
-  return {
-    history: state.history.toReversed().map((one) =>
-      historyRecordToJson(state, one)
-    ),
-  };
+  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function historyRecordToJson(
-  state: ClusterState,
-  record: HistoryRecord,
-): HistoryRecordJson {
+export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {
@@ -355,7 +371,8 @@ export function historyRecordToJson(
     start_lsn: formatLsn(record.startLsn),
     why: record.why,
     gave_up: record.gaveUp,
-    possible_loss: possibleLossOf(state, record),
+    possible_loss: record.possibleLoss,
+    damage: record.damage,
     sealed: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,
@@ -375,7 +392,10 @@ export function historyRecordToJson(
       open: between(barrierAtMs, openedAtMs),
     },
     gap_ms: record.gapMs,
-    given_up: record.givenUp,
+    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+      ...wal,
+      may_be_acknowledged: mayBeAcknowledged,
+    })),
   };
 }
 

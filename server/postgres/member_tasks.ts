@@ -68,12 +68,6 @@ async function switchOverIfNeeded(
       `Node ${id} is the primary, whose data is what others copy; switch over first`,
     );
   }
-  if (kind === "restart" && inPlace && ha.state().paused) {
-    throw new Problem(
-      "conflict",
-      "During a pause, no primary would open after the restart; run pgraft ctl resume first",
-    );
-  }
   if (kind === "restart" && !inPlace) await switchOver(ha, null);
 }
 

@@ -10,6 +10,7 @@ import {
   type MemberId,
   newestEpoch,
   NO_TAGS,
+  relationTo,
   type Tags,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
@@ -114,8 +115,11 @@ function whyNoSwitchover(
   const report = ha.reports.report(id);
   if (!report?.following?.streaming) return `${name} does not stream`;
   const primary = currentPrimary(state);
-  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn ?? 0;
-  const lagBytes = flushLsn - (report.position?.lsn ?? 0);
+  const sent = ha.reports.report(primary?.id ?? 0)?.primary;
+  // The two reports are of different moments, which under load looks like lag.
+  const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
+  const lagBytes = (sent?.flushLsn ?? 0) -
+    Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
     : null;
@@ -128,12 +132,9 @@ function whyIneligible(
   id: MemberId,
 ): string | null {
   const name = `node ${id}`;
-  const member = state.members.get(id);
-  if (!member) return `${name} is no member with PostgreSQL`;
   if (currentPrimary(state)?.id === id) return `${name} is the primary`;
-  if (member.tags.nofailover) return `${name} has the tag nofailover`;
-  if (member.maintenance) return `${name} is in maintenance`;
-  if (member.leaving) return `${name} is leaving`;
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
   const seen = ha.reports.observations().get(id);
   if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
   return seen.report === null || !copyOf(state, id)
@@ -180,7 +181,7 @@ export async function failOver(
     expected: { kind: phase.kind, epoch: phase.epoch },
     attempt: { kind, target },
     // The history says "forced" only where commits may be lost.
-    reason: allowDataLoss ? "forced" : "switchover",
+    reason: allowDataLoss ? "forced" : "requested",
     detail: "An operator asked for a failover",
     lostAtMs: Date.now(),
     atMs: Date.now(),
@@ -201,7 +202,7 @@ export function checkFailover(
   if (target !== null && !state.members.has(target)) {
     throw new Problem("not_found", `Node ${target} is no data member`);
   }
-  requireLiveTarget(ha, target);
+  if (target !== null) requireAbleTarget(ha, target, allowDataLoss);
   if (allowDataLoss) return;
   refuseLoss(ha, state);
   requireCandidate(ha, state, target);
@@ -222,20 +223,51 @@ function requireCandidate(
   throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
 }
 
-/** Refuses a target that is down or has no valid data: the attempt would wait for it in vain. */
-function requireLiveTarget(
+/** Refuses a target that can't win, before anything stops (R32). */
+function requireAbleTarget(
   ha: HighAvailability,
-  target: MemberId | null,
+  target: MemberId,
+  allowDataLoss: boolean,
 ): void {
-  if (target === null) return;
-  const seen = ha.reports.observations().get(target);
-  const isThere = seen?.agent === "alive" &&
-    (seen.report?.position ?? null) !== null;
-  if (isThere) return;
-  throw new Problem(
-    "conflict",
-    `Node ${target} can't take over: its agent does not answer, or it has no valid data`,
-  );
+  const why = whyCannotWin(ha, target, allowDataLoss);
+  if (why === null) return;
+  throw new Problem("conflict", `Node ${target} can't take over: ${why}`);
+}
+
+function whyCannotWin(
+  ha: HighAvailability,
+  id: MemberId,
+  allowDataLoss: boolean,
+): string | null {
+  const state = ha.state();
+  const seen = ha.reports.observations().get(id);
+  const report = seen?.agent === "alive" ? seen.report : null;
+  if (!report?.position) {
+    return "its agent does not answer, or it has no valid data";
+  }
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
+  if (report.isKept) {
+    return allowDataLoss
+      ? null
+      : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
+  }
+  // Before an epoch opens, nothing in it was acknowledged, so a copy that has left its history may still be the best.
+  const { phase } = state;
+  return phase.kind === "open" &&
+      relationTo(state, report.position, phase.epoch).kind !== "prefix"
+    ? "its WAL has diverged from the primary's; wait until it streams"
+    : null;
+}
+
+/** Why the operator's own settings keep a member from becoming primary; null if they do not. */
+function whyBarred(state: ClusterState, id: MemberId): string | null {
+  const name = `node ${id}`;
+  const member = state.members.get(id);
+  if (!member) return `${name} is no member with PostgreSQL`;
+  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (member.maintenance) return `${name} is in maintenance`;
+  return member.leaving ? `${name} is leaving` : null;
 }
 
 /** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */

@@ -23,6 +23,7 @@ function report(
     hasCheckpoint: true,
     handover: 0,
     syncWaiters: 0,
+    confirmedLsn: 0,
     admitted: [],
   };
   return {

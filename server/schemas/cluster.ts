@@ -121,6 +121,10 @@ export const CLUSTER_RESPONSE = responseSchema(
     term: UINT,
     has_quorum: v.boolean(),
     paused: described(v.boolean(), "Whether automatic failover is suspended"),
+    patience: described(
+      v.optional(v.string()),
+      "Present while repeated failovers have made the cluster wait longer for a slow primary",
+    ),
     service: SERVICE_SCHEMA,
     primary: described(
       v.nullable(

@@ -36,6 +36,10 @@ export const EXPLAIN_RESPONSE = responseSchema(
     paused: v.boolean(),
     mode: SYNC_MODE_SCHEMA,
     rules: described(v.array(v.string()), "The sync rules in force"),
+    flushed: described(
+      v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
+      "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
+    ),
     next: described(
       v.nullable(v.string()),
       "The command that this node would propose as the leader",
@@ -72,6 +76,10 @@ export const HISTORY_RECORD_SCHEMA = v.object({
     v.nullable(v.string()),
     "Why acknowledged commits may be missing; null if none is",
   ),
+  damage: described(
+    v.nullable(v.string()),
+    "Which old primary's disk had lost WAL; null for none",
+  ),
   sealed: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
     "Where each member's WAL ended",
@@ -102,6 +110,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
         id: UINT,
         bytes: v.nullable(UINT),
         commits: v.nullable(UINT),
+        may_be_acknowledged: v.boolean(),
       }),
     ),
     "The WAL that members discarded; null where it was not counted",

@@ -1,6 +1,6 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import type { NodeContext } from "../api/mod.ts";
+import { isReachable, type NodeContext } from "../api/mod.ts";
 import {
   memberPostgresToJson,
   syncToJson,
@@ -29,8 +29,7 @@ function checkClusterHealth(node: NodeContext): ClusterHealth {
   let isCritical = leaderId === 0;
   if (isCritical) errors.push("No leader is known");
   for (const member of members) {
-    const isReached = member.id === node.id ||
-      (member.active ?? (!member.gone && node.peer(member.id) !== null));
+    const isReached = isReachable(node, member);
     const postgres = ha ? memberPostgresToJson(ha, member.id) : null;
     const isGood = postgres === null || GOOD_STATES.has(postgres.state);
     if (isReached && isGood) healthyNodes += 1;

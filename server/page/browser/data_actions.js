@@ -2,7 +2,11 @@
 import { pastedWord, sizeText, spanText, timeText } from "./format.js";
 import { differenceText } from "./parts.js";
 
-const CLUSTER_SETTINGS = ["synchronous_mode", "maximum_lag_on_failover"];
+const CLUSTER_SETTINGS = [
+  "synchronous_mode",
+  "maximum_lag_on_failover",
+  "stall_timeout",
+];
 const HBA_PREFIX = "hba.";
 const NOT_ROLLED_BACK =
   "Its commit is not rolled back: others can read it, and a failover may lose it. Its client sees no success.";

@@ -11,7 +11,11 @@ Deno.test("hbaVersionsOf() does not demand rules that the member has refused", (
   const configs = [1, 2, 3].map((version) => ({
     version,
     parameters: {},
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 0 } as const,
+    cluster: {
+      synchronousMode: "quorum",
+      maximumLagBytes: 0,
+      stallTimeoutMs: 5000,
+    } as const,
     hba: [],
     author: "",
     comment: "",

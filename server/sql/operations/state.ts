@@ -1,7 +1,12 @@
 import { parseHostPort } from "../../../base/mod.ts";
 import { currentPrimary, newestGrant } from "../../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
-import { raftStatus, requireMember, waitForNewLeader } from "../../api/mod.ts";
+import {
+  isReachable,
+  raftStatus,
+  requireMember,
+  waitForNewLeader,
+} from "../../api/mod.ts";
 import type { BridgeContext, BridgeOperation } from "../context.ts";
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
@@ -58,9 +63,7 @@ export function isMemberReachable(
   { node }: BridgeContext,
   member: MemberStatus,
 ): boolean {
-  if (member.id === node.id) return true;
-  return member.active ??
-    (!member.gone && node.peer(member.id)?.lastContactMs === 0);
+  return isReachable(node, member);
 }
 
 /** A member's name. */

@@ -47,6 +47,7 @@ function stateOf(port: number): ClusterState {
       parent: 0,
       startLsn: 0,
       promoted: true,
+      proof: "standbys",
     }],
   };
 }
@@ -81,6 +82,7 @@ const SEEN: Observations = new Map([[1, {
       hasCheckpoint: true,
       handover: 0,
       syncWaiters: 0,
+      confirmedLsn: 0,
       admitted: [],
     },
     following: null,

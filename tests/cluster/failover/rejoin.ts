@@ -29,7 +29,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       assert(next.primary !== primary);
       primary.restart();
       await cluster.settled();
-      const { hasRewind, hasWalDump } = await findBinaries(null);
+      const { hasRewind } = await findBinaries(null);
       assertMatch(
         primary.agent.process().output(),
         hasRewind ? /Rewound to node/ : /Cloned from node/,
@@ -37,9 +37,8 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const [record] = await cluster.history();
       const given = record?.given_up.find(({ id }) => id === primary.id);
       assert(given);
-      if (hasWalDump) {
-        assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
-      } else assertEquals([given.commits, given.bytes], [null, null]);
+      assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
+      assertEquals(given.may_be_acknowledged, false);
       const { rows } = await next.primary.query(
         "select count(*) from ledger where writer = 0",
       );

@@ -55,10 +55,13 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(record?.given_up, []);
     await until(async () => {
       const { rows } = await target.queryLocally(
-        "select restart_lsn from pg_replication_slots",
+        "select from pg_replication_slots where restart_lsn is not null and xmin is null",
       );
-      return rows.length === 2 && rows.every(([lsn]) => lsn === null) || null;
-    }, { what: "the former primary's slots keep no WAL" });
+      return rows.length === 2 || null;
+    }, {
+      what:
+        "the former primary's slots reserve WAL, and hold back no vacuum (R41)",
+    });
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",
@@ -121,27 +124,22 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     await untilFailedOver(blow);
     target.restart();
   }, ONLY_LONG],
-  ["a pause holds failover back until it is resumed", async (blow) => {
-    const { cluster, reign } = blow;
-    const [through] = await cluster.standbys();
-    assert(through);
-    assertEquals((await post(through, "/v1/pause", {})).kind, "ok");
-    const { primary } = reign;
-    const postmaster = primary.postmaster();
-    for (const pid of primary.processes()) {
-      if (pid !== postmaster) signalPid(pid, "SIGSTOP");
-    }
-    primary.killPostmaster();
-    // What is frozen would stay, and nobody is in the way of what comes then (R23).
-    await primary.stopped();
-    await until(async () => {
-      const { findings } = await cluster.explain();
-      const codes = findings.map(({ code }) => code);
-      return codes.includes("paused") || null;
-    }, { what: "the loss is seen, and held back by the pause" });
-    const { epoch, phase } = await cluster.explain();
-    assertEquals([epoch, phase], [reign.epoch, "open"]);
-    assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
-    await untilFailedOver(blow);
-  }],
+  [
+    "a primary that crashes during a pause restarts where it is (R23, R39)",
+    async (blow) => {
+      const { cluster, reign } = blow;
+      const [through] = await cluster.standbys();
+      assert(through);
+      assertEquals((await post(through, "/v1/pause", {})).kind, "ok");
+      const { primary } = reign;
+      const postmaster = primary.postmaster();
+      for (const pid of primary.processes()) {
+        if (pid !== postmaster) signalPid(pid, "SIGSTOP");
+      }
+      primary.killPostmaster();
+      assertEquals((await cluster.opened(reign.epoch)).primary, primary);
+      assertEquals((await cluster.history())[0]?.kind, "restart");
+      assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
+    },
+  ],
 ];

@@ -296,9 +296,11 @@ async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
   await runCtl(cluster, "pause --wait");
   const { primary } = await cluster.settled();
-  for (
-    const line of ["restart primary --in-place", `remove ${primary.id % 3 + 1}`]
-  ) await refuses(cluster, `${line} --yes`, /During a pause/);
+  await refuses(
+    cluster,
+    `remove ${primary.id % 3 + 1} --yes`,
+    /During a pause/,
+  );
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
   await until(

@@ -116,6 +116,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(former, {
         synchronous_mode: "quorum",
         maximum_lag_on_failover: "1MB",
+        stall_timeout: "5s",
       });
       const settled = { synchronous_mode: "strict" };
       const { client } = primary.agent;
@@ -147,6 +148,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(now.cluster, {
         ...settled,
         maximum_lag_on_failover: "4kB",
+        stall_timeout: "5s",
       });
       assertEquals((await cluster.explain()).mode, "strict");
       const history = await client.request("GET", "/v1/config/history");

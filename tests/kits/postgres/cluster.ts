@@ -65,6 +65,12 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly certificateOf?: (id: number) => OwnCertificate;
   /**
+   * Returns the address at which the other nodes reach a node's PostgreSQL, such as that of a proxy.
+   *
+   * @default {the address at which it listens}
+   */
+  readonly advertise?: (id: number, listen: string) => string;
+  /**
    * PostgreSQL's parameters.
    *
    * @default {{}}
@@ -230,7 +236,8 @@ export async function startPgCluster(
         "postgresql-managed": "true",
         "postgresql-data-dir": dataDir,
         "postgresql-listen": `${HOST}:${port}`,
-        "postgresql-advertise": `${HOST}:${port}`,
+        "postgresql-advertise": options.advertise?.(id, `${HOST}:${port}`) ??
+          `${HOST}:${port}`,
         "router-read-write": `${HOST}:${readWrite}`,
         "router-read-only": `${HOST}:${readOnly}`,
         ...binDir && { "postgresql-bin-dir": binDir },
@@ -315,7 +322,8 @@ async function prepareBinDir(
   if ("postgresql-version" in flags || "postgresql-bin-dir" in flags) return "";
   const from = extension
     ? await makeInstallation(join(root, "installation"), { extension })
-    : (await findBinaries(null)).dir;
+    : (await findBinaries(null, Number(Deno.env.get("TEST_POSTGRES")) || null))
+      .dir;
   return await withCopyingInitdb(join(root, "bin"), from);
 }
 

@@ -39,6 +39,7 @@ export interface ExplainView {
   readonly mode: string;
   readonly epoch: number;
   readonly rules: readonly string[];
+  readonly flushed: { readonly epoch: number; readonly lsn: string } | null;
   readonly next: string | null;
   readonly findings: readonly FindingView[];
   readonly members: readonly FindingView[];
@@ -61,6 +62,8 @@ export interface RecordView {
   readonly timeline: number;
   readonly why: string;
   readonly gave_up: readonly string[];
+  readonly possible_loss: string | null;
+  readonly damage: string | null;
   readonly lost_at_ms: number;
   readonly opened_at_ms: number | null;
   readonly phases_ms: Readonly<
@@ -71,6 +74,7 @@ export interface RecordView {
     readonly id: number;
     readonly bytes: number | null;
     readonly commits: number | null;
+    readonly may_be_acknowledged: boolean;
   }[];
 }
 

@@ -8,6 +8,7 @@ import {
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
+  mayStartUnconfirmed,
   type Observation,
   plan,
   primaryFailureOf,
@@ -89,6 +90,8 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
     leaderAtMs: world.nowMs,
     acknowledgedAtMs: world.nowMs,
     probeLsn: 0,
+    confirmedLsn: 0,
+    lastAnswer: null,
     phaseKey: "",
     phaseSinceMs: clockOf(sim, node),
     state: "",
@@ -159,6 +162,7 @@ function* nextView(
 
 function* stepLoop(context: SimStepContext): SimCoroutine {
   const { sim, node, agent } = context;
+  yield* startUnconfirmed(context);
   yield* confirmState(context);
   let cached: CachedObservation | null = null;
   for (;;) {
@@ -191,6 +195,22 @@ function* stepLoop(context: SimStepContext): SimCoroutine {
     } finally {
       agent.isActing = false;
     }
+  }
+}
+
+/** Starts PostgreSQL on a state that may be outdated. */
+function* startUnconfirmed(context: SimStepContext): SimCoroutine {
+  const { sim, node, agent } = context;
+  if (
+    !mayStartUnconfirmed(
+      appliedSimState(sim, agent),
+      simViewOf(sim, node, agent),
+    )
+  ) return;
+  try {
+    yield* performSimStep(context, { kind: "start" });
+  } catch (error) {
+    if (!(error instanceof StepFailed)) throw error;
   }
 }
 
@@ -305,6 +325,7 @@ function* observeAndReport(context: SimStepContext): SimCoroutine<LocalView> {
   agent.sequence += 1;
   send(sim, node, agent, {
     ...reportOf(state, view),
+    oldestLsn: node.disk.oldestLsn,
     boot: String(agent.life),
     sequence: agent.sequence,
   });

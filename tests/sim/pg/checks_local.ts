@@ -41,6 +41,11 @@ export function checkJoin(
   node: SimPgNode,
   upstream: SimPgNode,
 ): void {
+  if (node.disk.isDamaged) {
+    throw new Violation(
+      `Node ${node.id} streams, although it has lost WAL that it wrote`,
+    );
+  }
   if (isPrefix(node.disk.wal, upstream.disk.wal)) return;
   throw new Violation(
     `Node ${node.id} streams from ${upstream.id}, whose log is another`,

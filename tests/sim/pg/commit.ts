@@ -78,7 +78,7 @@ export function writeProbe(
   sim: PgSim,
   node: SimPgNode,
   proc: PgProcess,
-  kind: "probe" | "checkpoint" = "probe",
+  kind: "probe" | "checkpoint" | "lock" | "unlock" = "probe",
 ): number {
   const { end } = writeWalRecord(node.disk.wal, {
     kind,

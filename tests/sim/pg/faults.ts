@@ -1,5 +1,4 @@
-import { NO_TAGS } from "../../../pg/cluster/mod.ts";
-import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import {
   chance,
   pickRandom,
@@ -9,6 +8,7 @@ import {
 } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
+import { lockCatalog } from "./locks.ts";
 import { setPgLinkCut } from "./net.ts";
 import {
   committedState,
@@ -24,6 +24,7 @@ import {
   startSimServer,
 } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
+import { simWalEnd, truncateWal } from "./wal.ts";
 
 /** The steps during which an agent can be crashed. */
 const STEP_KINDS = [
@@ -45,7 +46,8 @@ const STEP_KINDS = [
   "rewind",
   "clone",
   "stop",
-  "finish_replay",
+  "unblock_replay",
+  "fetch_wal",
   "propose",
 ];
 
@@ -184,6 +186,22 @@ export function loseDirectory(sim: PgSim, node: SimPgNode): void {
   disk.shutdownLsn = null;
 }
 
+/** Removes the WAL that a server no longer needs itself, as if no slot kept it. */
+export function recycleWal({ disk, proc }: SimPgNode): void {
+  if (proc?.mode !== "primary") return;
+  const sent = [...proc.senders].map(({ flushLsn }) => flushLsn);
+  const keptLsn = Math.min(simWalEnd(disk.wal), ...sent);
+  disk.oldestLsn =
+    disk.wal.records.findLast(({ end }) => end <= keptLsn)?.end ?? 0;
+}
+
+/** A stopped node's WAL loses all but its first so many records. */
+export function damageWal({ disk }: SimPgNode, count: number): void {
+  disk.isDamaged = disk.wal.records.length > count;
+  disk.shutdownLsn = null;
+  truncateWal(disk.wal, count);
+}
+
 /** Promotes a standby manually, bypassing pgraft. */
 export function promoteByHand(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
@@ -306,6 +324,29 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
       proc.replayHeldUntilMs = sim.world.nowMs +
         randomBetween(sim.world, 200, 4000);
     }
+  }],
+  ["blocked replay", 4, (sim) => {
+    const { proc } = anyData(sim) ?? {};
+    if (proc?.mode === "standby" && proc.hbaOpen) {
+      proc.isReplayBlocked = true;
+      schedule(sim.world, randomBetween(sim.world, 200, 20_000), () => {
+        proc.isReplayBlocked = false;
+      });
+    }
+  }],
+  ["locked catalog", 5, (sim) => {
+    const node = grantedSimPrimary(sim);
+    if (node) lockCatalog(sim, node, randomBetween(sim.world, 200, 8000));
+  }],
+  ["cut port", 3, (sim) => {
+    const node = victim(sim);
+    if (!node) return;
+    node.portCutUntilMs = sim.world.nowMs +
+      randomBetween(sim.world, 200, 12_000);
+  }],
+  ["recycled WAL", 3, (sim) => {
+    const node = victim(sim);
+    if (node && sim.hasArchive) recycleWal(node);
   }],
   ["start by the system", 3, (sim) => {
     const node = dataNodes(sim).find(({ proc, disk }) =>

@@ -11,6 +11,7 @@ import { isPgLinkUpBothWays } from "./net.ts";
 import {
   acceptsMemberLogin,
   countSimEvent,
+  isPortOpen,
   type PgProcess,
   type SimPgNode,
 } from "./node.ts";
@@ -79,7 +80,7 @@ function sourceOf(
   if (server.epoch !== agent.job?.epoch) {
     throw new StepFailed(`Node ${id} is not the primary of that epoch`);
   }
-  if (!isPgLinkUpBothWays(sim.net, node.id, id)) {
+  if (!isPgLinkUpBothWays(sim.net, node.id, id) || !isPortOpen(sim, source)) {
     throw new StepFailed(`Node ${id} is not reached`);
   }
   if (!acceptsMemberLogin(source, node.id)) {
@@ -110,6 +111,8 @@ function* clone(context: SimStepContext, from: number): SimCoroutine {
   disk.knownTimeline = timelineOf(disk.wal);
   disk.shutdownLsn = null;
   disk.consistentLsn = 0;
+  disk.oldestLsn = source.disk.oldestLsn;
+  disk.isDamaged = false;
   const incarnation = sim.nextIncarnation++;
   yield* saveSimState(context, {
     incarnation,
@@ -152,6 +155,7 @@ function* rewind(context: SimStepContext, from: number): SimCoroutine {
   yield randomBetween(sim.world, 0, 50);
   if (source.proc !== server) throw new StepFailed("The source has stopped");
   disk.consistentLsn = simWalEnd(source.disk.wal);
+  disk.oldestLsn = source.disk.oldestLsn;
   disk.knownTimeline = timelineOf(disk.wal);
   yield* saveSimState(context, { epoch, upstream: null, rewound: epoch });
   yield 2;

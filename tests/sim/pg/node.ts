@@ -9,6 +9,7 @@ import type {
   AgentReport,
   DurableState,
   Job,
+  PrimaryServer,
   RenderedState,
 } from "../../../pg/policy/mod.ts";
 import type { World } from "../raft/mod.ts";
@@ -37,6 +38,10 @@ export interface PgDisk {
   wal: Wal;
   /** A rewound copy accepts no connections until replay reaches this LSN. */
   consistentLsn: number;
+  /** WAL before this was recycled, and can't be streamed from here. */
+  oldestLsn: number;
+  /** Whether the WAL has lost its tail. The tables may then have changes that it does not describe. */
+  isDamaged: boolean;
   /** The LSN of the shutdown checkpoint after a primary's clean shutdown. */
   shutdownLsn: number | null;
   /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
@@ -114,7 +119,12 @@ export interface PgProcess {
   /** The result of pg_last_wal_receive_lsn(): null until the first stream since the start (T12). */
   receivedLsn: number | null;
   replayed: number;
+  /** Until when replay is slow, whatever the agent does. */
   replayHeldUntilMs: number;
+  /** Whether a query blocks replay, for as long as its session lasts. */
+  isReplayBlocked: boolean;
+  /** When the standby last had WAL to replay before it could ask for a stream. */
+  replayingAtMs: number;
   receiver: SimWalStream | null;
   retryAtMs: number;
   heardAtMs: number;
@@ -161,6 +171,9 @@ export interface SimAgent {
   leaderAtMs: number;
   acknowledgedAtMs: number;
   probeLsn: number;
+  confirmedLsn: number;
+  /** What the primary said when it last answered a query. */
+  lastAnswer: PrimaryServer | null;
   phaseKey: string;
   phaseSinceMs: number;
   state: string;
@@ -198,6 +211,10 @@ export interface SimPgNode {
   frozenUntilMs: number;
   diskHungUntilMs: number;
   diskFullUntilMs: number;
+  /** Until when the others can't reach its PostgreSQL, although they reach its agent. */
+  portCutUntilMs: number;
+  /** How much longer than usual its next start takes. */
+  slowStartMs: number;
   readonly clockRate: number;
   /** The applied index that survives a crash. */
   durableApplied: number;
@@ -271,6 +288,8 @@ export interface PgSim {
   running: boolean;
   /** The probability that a rewind fails midway. */
   rewindFailure: number;
+  /** Whether recycled WAL can be had from an archive. */
+  hasArchive: boolean;
   /** The node that is never restarted; 0 for none. */
   gone: number;
   readonly counts: Map<string, number>;
@@ -324,6 +343,8 @@ export function createSimPgNode(
       systemId: "",
       wal: { records: [], tail: 0, history: [] },
       consistentLsn: 0,
+      oldestLsn: 0,
+      isDamaged: false,
       shutdownLsn: null,
       wiped: null,
       knownTimeline: 1,
@@ -341,7 +362,22 @@ export function createSimPgNode(
     frozenUntilMs: 0,
     diskHungUntilMs: 0,
     diskFullUntilMs: 0,
+    portCutUntilMs: 0,
+    slowStartMs: 0,
     clockRate,
     durableApplied: 0,
   };
+}
+
+/** Whether a transaction in the replayed WAL has a catalog locked, so that every query and login waits (R37). */
+export function isCatalogLocked({ proc, disk }: SimPgNode): boolean {
+  if (!proc) return false;
+  const { records } = disk.wal;
+  return records[(proc.mode === "primary" ? records.length : proc.replayed) - 1]
+    ?.isLocked ?? false;
+}
+
+/** Whether a standby's packets reach the PostgreSQL of its upstream. */
+export function isPortOpen({ world }: PgSim, upstream: SimPgNode): boolean {
+  return world.nowMs >= upstream.portCutUntilMs;
 }

@@ -1,10 +1,12 @@
 import {
+  applicationName,
   copyOfName,
   currentPrimary,
   newestRule,
   roleName,
 } from "../../../pg/cluster/mod.ts";
 import {
+  type AgentReport,
   type DataView,
   type LocalView,
   type PrimaryReport,
@@ -20,6 +22,7 @@ import type { SimCoroutine, SimStepContext } from "./coroutine.ts";
 import {
   appliedSimState,
   clockOf,
+  isCatalogLocked,
   type PgProcess,
   type PgSim,
   type SimAgent,
@@ -29,8 +32,10 @@ import {
 import { flushedBy } from "./waits.ts";
 import { endAfter, simWalEnd, timelineOf } from "./wal.ts";
 
-/** The control connection's timeout, after which the postmaster counts as hung. */
+/** After this time a frozen postmaster counts as hung. Shorter than in life, so that more happens in a run. */
 const HUNG_AFTER_MS = 500;
+
+const LOCKED = "A catalog is locked";
 
 /** An observation of the server and the data directory, taken at different moments. */
 export interface SimObservation {
@@ -39,7 +44,7 @@ export interface SimObservation {
 }
 
 /** The maximum duration of an observation on a busy machine, and on an idle one. */
-const SLOW_LOOK_MS = 300;
+export const SLOW_LOOK_MS = 300;
 const LOOK_MS = 3;
 
 /**
@@ -113,6 +118,11 @@ export function simViewOf(
     canRewind: node.id % 2 === 1 || node.id % 3 === 0,
     source: sourceOf(sim, agent),
     rewindFailed: agent.rewindFailed,
+    upstreamOldestLsn:
+      reportHeard(sim, agent, node.saved.upstream?.id ?? 0)?.oldestLsn ?? null,
+    mayFetchWal: sim.hasArchive,
+    areCommitsWaiting: areCommitsWaiting(sim, node, agent),
+    isShutDownByHand: false,
     failedStarts: 0,
     config: { version: 0, pendingRestart: [], fault: null },
     cascade: cascadeOf(sim, node, agent),
@@ -128,6 +138,31 @@ export function simViewOf(
     phaseMs: now - agent.phaseSinceMs,
     lostMs: agent.lostSinceMs === null ? 0 : now - agent.lostSinceMs,
   };
+}
+
+/** A member's newest report, unless its agent is lost. */
+function reportHeard(
+  sim: PgSim,
+  agent: SimAgent,
+  id: number,
+): AgentReport | null {
+  const heard = agent.heard.get(id);
+  return heard && sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS
+    ? heard.report
+    : null;
+}
+
+function areCommitsWaiting(
+  sim: PgSim,
+  node: SimPgNode,
+  agent: SimAgent,
+): boolean {
+  const { standbys = [], required = 0, epoch } =
+    newestRule(appliedSimState(sim, agent)) ?? {};
+  return standbys.filter(({ id }) => {
+    const following = reportHeard(sim, agent, id)?.following;
+    return id !== node.id && following?.streaming && following.epoch === epoch;
+  }).length < required;
 }
 
 function noteState(agent: SimAgent, server: ServerView, now: number): void {
@@ -189,15 +224,43 @@ function dataOf({ disk, proc }: SimPgNode): DataView {
 
 function serverOf(sim: PgSim, node: SimPgNode, agent: SimAgent): ServerView {
   const { proc } = node;
-  if (!proc) return { kind: "stopped" };
+  const { disk } = node;
+  const lsn = simWalEnd(disk.wal);
+  const end = disk.kind === "present" && !disk.marker &&
+    {
+      end: {
+        lsn,
+        timeline: timelineOf(disk.wal),
+        isShort: lsn < disk.consistentLsn,
+      },
+    };
+  if (!proc) return { kind: "stopped", ...end };
   if (!proc.hasPostmaster) return { kind: "leftovers" };
   const frozenMs = proc.postmasterFrozenUntilMs - sim.world.nowMs;
-  if (frozenMs > 0 && frozenMs < FREEZE_MS - HUNG_AFTER_MS) {
+  const isHung = frozenMs > 0 && frozenMs < FREEZE_MS - HUNG_AFTER_MS;
+  if (proc.mode === "primary") {
+    const seen = primaryOf(sim, node, proc, agent);
+    const detail = "No connection within its deadline";
+    const failing = isHung
+      ? { reason: "postmaster_hung" as const, detail }
+      : seen.failing;
+    if (!isCatalogLocked(node)) return agent.lastAnswer = { ...seen, failing };
+    const { timeline } = seen;
+    const last = agent.lastAnswer?.timeline === timeline
+      ? agent.lastAnswer
+      : { ...seen, standbys: [], absent: [], confirmedLsn: 0 };
+    return { ...last, sessions: seen.sessions, failing, unanswered: LOCKED };
+  }
+  if (isHung) {
     return { kind: "hung", detail: "No connection within its deadline" };
   }
-  if (proc.mode === "starting") return { kind: "starting" };
-  if (proc.mode === "primary") return primaryOf(sim, node, proc, agent);
-  return standbyOf(sim, node, proc);
+  if (proc.mode === "standby") return standbyOf(sim, node, proc);
+  // Without a password in its file, a walreceiver that starts later can't log in (R12).
+  return {
+    kind: "starting",
+    receiver: proc.receiver !== null || proc.conninfo !== null,
+    ...end,
+  };
 }
 
 /** The duration of a postmaster freeze. */
@@ -205,25 +268,35 @@ export const FREEZE_MS = 5000;
 
 function standbyOf(
   sim: PgSim,
-  { id, disk, clockRate }: SimPgNode,
+  node: SimPgNode,
   proc: PgProcess,
 ): StandbyServer {
+  const { id, disk, clockRate } = node;
+  const streaming = proc.receiver !== null && !proc.receiver.senderEnded;
+  const triedMs = sim.world.nowMs -
+    Math.max(proc.heardAtMs, proc.replayingAtMs);
   const replayLsn = endAfter(disk.wal, proc.replayed);
   const upstream = sim.nodes.get(proc.conninfo?.upstream ?? 0);
   const reaches = upstream && !sim.net.cut.has(`${id}>${upstream.id}`) &&
     !sim.net.cut.has(`${upstream.id}>${id}`);
   return {
     kind: "standby",
-    endLsn: Math.max(proc.receivedLsn ?? 0, replayLsn),
+    endLsn: streaming
+      ? Math.max(proc.receivedLsn ?? 0, replayLsn)
+      : simWalEnd(disk.wal),
+    isEndKnown: !streaming,
+    isReplayBlocked: proc.isReplayBlocked &&
+      proc.replayed < disk.wal.records.length,
     replayLsn,
     replayDone: proc.replayed === disk.wal.records.length,
     receiver: proc.receiver !== null || proc.conninfo !== null,
-    streaming: proc.receiver !== null && !proc.receiver.senderEnded,
+    streaming,
     silentMs: (sim.world.nowMs - proc.heardAtMs) * clockRate,
     refused: Boolean(reaches && !upstream.proc?.hasPostmaster),
     timeline: timelineOf(disk.wal),
     sessions: proc.sessions.size,
-    broken: null,
+    unreachedMs: streaming ? 0 : triedMs * clockRate,
+    unanswered: isCatalogLocked(node) ? LOCKED : null,
   };
 }
 
@@ -234,16 +307,19 @@ function primaryOf(
   agent: SimAgent,
 ): PrimaryServer {
   const { nowMs } = sim.world;
-  const standbys = [...proc.senders].flatMap(({ name, flushLsn }) => {
-    const named = copyOfName(name);
-    return named?.epoch === node.saved.epoch
-      ? [{ copy: named.copy, streaming: true, flushLsn }]
-      : [];
-  });
+  const standbys = [...proc.senders].flatMap(
+    ({ name, flushLsn, repliedAtMs }) => {
+      const named = copyOfName(name);
+      const streaming = nowMs - repliedAtMs < ELECTION_TIMEOUT_MS;
+      return named?.epoch === node.saved.epoch
+        ? [{ copy: named.copy, streaming, flushLsn }]
+        : [];
+    },
+  );
   const absent: { id: number; ms: number }[] = [];
   for (const id of appliedSimState(sim, agent).members.keys()) {
     if (id === node.id) continue;
-    if (standbys.some(({ copy }) => copy.id === id)) {
+    if (standbys.some(({ copy, streaming }) => copy.id === id && streaming)) {
       agent.absentSinceMs.delete(id);
       continue;
     }
@@ -259,6 +335,8 @@ function primaryOf(
     standbys,
     absent,
     syncWaiters: proc.waiters.length,
+    confirmedLsn: agent.confirmedLsn,
+    unanswered: null,
     failing: failingOf(sim, node),
   };
 }
@@ -280,13 +358,20 @@ function failingOf(
 export function noteProbe(sim: PgSim, node: SimPgNode, agent: SimAgent): void {
   const { proc } = node;
   if (proc?.mode !== "primary") {
-    agent.probeLsn = 0;
+    agent.probeLsn = agent.confirmedLsn = 0;
     agent.acknowledgedAtMs = sim.world.nowMs;
     return;
   }
   const rule = newestRule(appliedSimState(sim, agent));
   const isMet = !rule ||
     flushedBy(proc, proc.list.names, agent.probeLsn) >= rule.required;
+  const names =
+    rule?.standbys.map((copy) => applicationName(copy, rule.epoch)) ?? [];
+  if (
+    rule?.required && flushedBy(proc, names, agent.probeLsn) >= rule.required
+  ) {
+    agent.confirmedLsn = agent.probeLsn;
+  }
   if (isMet) {
     agent.acknowledgedAtMs = sim.world.nowMs;
     agent.probeLsn = simWalEnd(node.disk.wal);

@@ -1,10 +1,13 @@
 import {
   applicationName,
+  DEFAULT_STALL_TIMEOUT_MS,
+  grantOf,
   roleName,
   UNCOUNTED,
 } from "../../../pg/cluster/mod.ts";
 import type { AgentStep, UpstreamMember } from "../../../pg/policy/mod.ts";
 import { randomBetween } from "../raft/mod.ts";
+import { checkJoin } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
 import {
   commitCommand,
@@ -16,6 +19,8 @@ import {
   waitInStep,
 } from "./coroutine.ts";
 import { performJob } from "./jobs.ts";
+import { requireSql, unlockCatalog } from "./locks.ts";
+import { committedState, countSimEvent, isCatalogLocked } from "./node.ts";
 import {
   performBarrier,
   performRetireRules,
@@ -32,7 +37,7 @@ import {
 } from "./server.ts";
 import { performStop } from "./stop.ts";
 import { endSender } from "./streaming.ts";
-import { timelineOf } from "./wal.ts";
+import { appendRecord, timelineOf } from "./wal.ts";
 
 /** Executes a planned step. */
 export function* performSimStep(
@@ -43,6 +48,7 @@ export function* performSimStep(
     case "idle":
     case "await_leave":
     case "await_checkpoint":
+    case "keep":
       return;
     case "pledge":
       return yield* saveSimState(context, { pledge: step.epoch });
@@ -68,7 +74,10 @@ export function* performSimStep(
       return yield* open(context);
     case "set_rule":
       return yield* performSetRule(context, step.rule);
+    case "fetch_wal":
+      return yield* fetchWal(context, step);
     case "set_slots":
+      yield* requireSql(context);
       yield 2;
       context.node.slots = [...step.wanted];
       return;
@@ -92,7 +101,7 @@ function* performPrimaryStep(
   step: Extract<AgentStep, {
     kind:
       | "announce_founding"
-      | "finish_replay"
+      | "unblock_replay"
       | "promote"
       | "announce_promotion"
       | "barrier"
@@ -114,14 +123,17 @@ function* performPrimaryStep(
         systemId: node.disk.systemId,
         incarnation: winner.incarnation,
         parameters: {},
-        maximumLagBytes: 1 << 20,
+        cluster: {
+          maximumLagBytes: 1 << 20,
+          stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS,
+        },
         hba: [],
         timeline: 2,
         isAdopted: false,
         atMs,
       });
-    case "finish_replay":
-      return yield* finishReplay(context);
+    case "unblock_replay":
+      return yield* unblockReplay(context);
     case "promote":
       return yield* promote(context, step.timeline);
     case "announce_promotion":
@@ -175,6 +187,7 @@ function* setLogins(
 ): SimCoroutine {
   const { node, sim } = context;
   const proc = requireSimServer(context);
+  yield* requireSql(context);
   yield randomBetween(sim.world, 1, 10);
   if (node.proc !== proc) throw new StepFailed("It ended meanwhile");
   if (proc.mode === "primary") node.disk.roles = members;
@@ -272,6 +285,7 @@ function* stream(
   const copy = { id: node.id, incarnation: incarnation ?? 0 };
   const name = applicationName(copy, upstream.epoch);
   node.disk.conninfo = { upstream: upstream.id, name };
+  if (node.proc) node.proc.replayingAtMs = sim.world.nowMs;
   reloadSimServer(sim, node);
   yield 1;
   context.agent.rendered = { ...context.agent.rendered, upstream };
@@ -288,6 +302,11 @@ function* close(context: SimStepContext): SimCoroutine {
   yield* waitInStep(context, () => !proc.hbaOpen, "Closing", 1500);
   yield 1;
   for (const session of [...proc.sessions]) endSimSession(proc, session);
+  proc.isReplayBlocked = false;
+  if (isCatalogLocked(node)) {
+    agent.mayHaveBeenEmpty = true;
+    unlockCatalog(sim, node);
+  }
   yield 2;
   agent.rendered = { ...agent.rendered, hba: "closed" };
 }
@@ -300,19 +319,33 @@ function* open(context: SimStepContext): SimCoroutine {
   yield* waitInStep(context, () => proc.hbaOpen, "Opening", 1500);
 }
 
-function* finishReplay(context: SimStepContext): SimCoroutine {
+function* unblockReplay(context: SimStepContext): SimCoroutine {
+  requireSimServer(context).isReplayBlocked = false;
+  yield 5;
+}
+
+/** The archive has what the primary of the epoch has recycled. */
+function* fetchWal(
+  context: SimStepContext,
+  { epoch, toLsn }: Extract<AgentStep, { kind: "fetch_wal" }>,
+): SimCoroutine {
   const { node, sim } = context;
   const proc = requireSimServer(context);
-  for (const session of [...proc.sessions]) endSimSession(proc, session);
-  proc.replayHeldUntilMs = Math.min(
-    proc.replayHeldUntilMs,
-    sim.world.nowMs + 20,
+  yield randomBetween(sim.world, 1, 30);
+  const source = sim.nodes.get(
+    grantOf(committedState(sim), epoch)?.winner.id ?? 0,
   );
-  yield* waitInStep(
-    context,
-    () => proc.replayed === node.disk.wal.records.length,
-    "Replaying",
-  );
+  if (!source || source.proc?.epoch !== epoch || node.proc !== proc) {
+    throw new StepFailed("The archive does not answer");
+  }
+  checkJoin(sim, node, source);
+  const { wal } = node.disk;
+  for (const record of source.disk.wal.records.slice(wal.records.length)) {
+    if (record.lsn >= toLsn) break;
+    appendRecord(wal, record);
+  }
+  node.disk.roles = source.disk.roles;
+  countSimEvent(sim, "fetches from the archive");
 }
 
 function* promote(context: SimStepContext, timeline: number): SimCoroutine {

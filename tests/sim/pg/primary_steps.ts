@@ -19,6 +19,7 @@ import {
   StepFailed,
   waitInStep,
 } from "./coroutine.ts";
+import { requireSql } from "./locks.ts";
 import { appliedSimState, type PgProcess } from "./node.ts";
 import { reloadSimServer } from "./server.ts";
 import { endSender } from "./streaming.ts";
@@ -36,6 +37,8 @@ export function* performSetRule(
   if (text === "") agent.mayHaveBeenEmpty = true;
   node.disk.syncList = text;
   reloadSimServer(sim, node);
+  // Before a promotion, the signal is enough (R37).
+  if (proc.mode === "primary" || rule === null) yield* requireSql(context);
   const wanted = parseSimSyncList(text);
   yield* waitInStep(
     context,
@@ -70,6 +73,7 @@ export function* performBarrier(
 ): SimCoroutine {
   const { node, sim, agent } = context;
   const proc = requireSimServer(context);
+  yield* requireSql(context);
   if (seeWaiting) {
     yield* performSetRule(context, null);
     yield* seeOneWaiting(context, proc);

@@ -94,6 +94,7 @@ export function createPgSim(
     nextIncarnation: 1001,
     running: true,
     rewindFailure: 1 / 6,
+    hasArchive: seed % 2 === 0,
     gone: 0,
     counts: new Map(),
   };
@@ -153,6 +154,7 @@ export function healPgSim(sim: PgSim): void {
     node.frozenUntilMs = 0;
     node.diskHungUntilMs = 0;
     node.diskFullUntilMs = 0;
+    node.portCutUntilMs = 0;
     if (node.agent) node.agent.lagUntilMs = 0;
     if (node.proc) {
       node.proc.postmasterFrozenUntilMs = 0;

@@ -8,6 +8,7 @@ import {
   forceSimLeader,
   type SimScenario,
 } from "./scenario_cluster.ts";
+import { HARDSHIP_SCENARIOS } from "./scenarios_hardships.ts";
 import { LATER_SCENARIOS } from "./scenarios_later.ts";
 import { killServer, startSimServer } from "./server.ts";
 import { timelineOf } from "./wal.ts";
@@ -107,9 +108,14 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       if (!a || !b) return;
       const before = timelineOf(b.disk.wal);
       cluster.crashAgent(b);
+      // With equal WAL, the standby would be preferred to a primary that has crashed.
+      cluster.cut(old, a);
+      cluster.wait(200);
       killServer(cluster.sim, old);
+      cluster.healLinks();
       const isUnseen = (): boolean => timelineOf(b.disk.wal) > before;
       cluster.until("it streams the next reign", isUnseen, 3000);
+      cluster.until("that reign opens", () => cluster.openEpoch() === 2);
       cluster.expect(b.saved.epoch === 1, "It was told of that reign");
       const epoch = newestEpoch(committedState(cluster.sim));
       loseDirectory(cluster.sim, old);
@@ -271,6 +277,7 @@ function nameBefore({ id, saved }: SimPgNode, epoch: number): string {
 export const SCENARIOS: readonly SimScenario[] = [
   ...EARLIER_SCENARIOS,
   ...LATER_SCENARIOS,
+  ...HARDSHIP_SCENARIOS,
 ];
 
 /**

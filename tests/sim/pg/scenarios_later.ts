@@ -2,6 +2,7 @@ import { newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import { startPgSimClients } from "./clients.ts";
 import { leaveWhenFree, promoteByHand, setCrashPoint } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
+import { SLOW_LOOK_MS } from "./observe.ts";
 import { forceSimLeader, type SimScenario } from "./scenario_cluster.ts";
 import { killServer, orphanServer } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
@@ -328,15 +329,15 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const [a] = cluster.standbys();
       if (!a) return;
       const epoch = cluster.openEpoch();
+      const old = cluster.primary();
+      const { incarnation } = old.saved;
       cluster.propose({ type: "handover", epoch, target: a.id });
       cluster.until("the next epoch", () => cluster.openEpoch() > epoch, 4000);
       cluster.expect(cluster.primary() === a, "Another than the target won");
-      cluster.wait(500);
-      const clones = cluster.sim.counts.get("clones") ?? 0;
-      cluster.wait(1000);
+      cluster.wait(1500);
       cluster.expect(
-        (cluster.sim.counts.get("clones") ?? 0) === clones,
-        "A switchover cost a clone",
+        old.saved.incarnation === incarnation && old.agent?.job === null,
+        "A switchover cost the old primary a clone",
       );
     },
   },
@@ -366,7 +367,8 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const before = timelineOf(a.disk.wal);
       promoteByHand(cluster.sim, a);
       cluster.expect(timelineOf(a.disk.wal) > before, "Nothing was promoted");
-      cluster.wait(300);
+      // It takes two observations, and each may be slow.
+      cluster.wait(2 * SLOW_LOOK_MS + 50);
       cluster.expect(a.proc?.mode !== "primary", "It was left running");
       cluster.wait(3000);
       cluster.expect(cluster.openEpoch() === 1, "It cost the reign");

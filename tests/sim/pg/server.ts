@@ -1,4 +1,7 @@
-import { PLACEHOLDER_LIST } from "../../../pg/cluster/mod.ts";
+import {
+  DEFAULT_STALL_TIMEOUT_MS,
+  PLACEHOLDER_LIST,
+} from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, traceLine } from "../raft/mod.ts";
 import { checkStart } from "./checks_local.ts";
 import {
@@ -15,8 +18,8 @@ import {
   sendPendingWal,
   tryConnect,
 } from "./streaming.ts";
-import { endAfter, timelineOf, writeWalRecord } from "./wal.ts";
 import { endAllCommitWaits, parseSimSyncList } from "./waits.ts";
+import { endAfter, timelineOf, writeWalRecord } from "./wal.ts";
 
 /** The interval of a server's background work. */
 const TICK_MS = 20;
@@ -45,6 +48,8 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
       disk.wal.records.length * randomBetween(world, 0.6, 1),
     ),
     replayHeldUntilMs: 0,
+    isReplayBlocked: false,
+    replayingAtMs: world.nowMs,
     receiver: null,
     retryAtMs: 0,
     heardAtMs: world.nowMs,
@@ -60,7 +65,13 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
   disk.shutdownLsn = null;
   countSimEvent(sim, "starts");
   traceLine(world, () => `${node.id} PostgreSQL starts`);
-  recoverSoon(sim, node, proc, randomBetween(world, 10, 150));
+  recoverSoon(
+    sim,
+    node,
+    proc,
+    node.slowStartMs + randomBetween(world, 10, 150),
+  );
+  node.slowStartMs = 0;
   tick(sim, node, proc);
   return proc;
 }
@@ -86,7 +97,7 @@ function tick(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
     if (proc.mode !== "starting" || proc.conninfo) tryConnect(sim, node, proc);
     for (const stream of proc.senders) {
       const silentMs = sim.world.nowMs - stream.repliedAtMs;
-      if (silentMs > 4000) endSender(stream);
+      if (silentMs > 2 * DEFAULT_STALL_TIMEOUT_MS) endSender(stream);
     }
     sendPendingWal(sim, proc);
     tick(sim, node, proc);
@@ -102,7 +113,10 @@ function replay(
     proc.replayed = disk.wal.records.length;
     return;
   }
-  if (world.nowMs < proc.replayHeldUntilMs) return;
+  if (!proc.receiver && proc.replayed < disk.wal.records.length) {
+    proc.replayingAtMs = world.nowMs;
+  }
+  if (world.nowMs < proc.replayHeldUntilMs || proc.isReplayBlocked) return;
   const left = disk.wal.records.length - proc.replayed;
   const whole = chance(world, 0.7);
   proc.replayed += whole ? left : Math.floor(left * randomBetween(world, 0, 1));

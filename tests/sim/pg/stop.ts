@@ -1,6 +1,7 @@
 import { randomBetween } from "../raft/mod.ts";
 import { writeProbe } from "./commit.ts";
 import type { SimCoroutine, SimStepContext } from "./coroutine.ts";
+import { unlockCatalog } from "./locks.ts";
 import { endSimSession } from "./process.ts";
 import { killServer, setHba } from "./server.ts";
 import { simWalEnd } from "./wal.ts";
@@ -33,6 +34,7 @@ export function* performStop(
   }
   // New sessions can't come: the postmaster is shutting down.
   for (const session of [...proc.sessions]) endSimSession(proc, session);
+  unlockCatalog(sim, node);
   const lsn = writeProbe(sim, node, proc, "checkpoint");
   const endMs = world.nowMs + SHUTDOWN_MS;
   while (

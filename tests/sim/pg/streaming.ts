@@ -1,14 +1,18 @@
+import { DEFAULT_STALL_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { checkJoin } from "./checks_local.ts";
 import { isPgLinkUp, isPgLinkUpBothWays } from "./net.ts";
 import {
   acceptsMemberLogin,
+  isCatalogLocked,
   isFrozen,
+  isPortOpen,
   type PgProcess,
   type PgSim,
   type SimPgNode,
   type SimWalStream,
 } from "./node.ts";
+import { releaseWaitingCommits } from "./waits.ts";
 import {
   appendRecord,
   SEGMENT_BYTES,
@@ -16,11 +20,8 @@ import {
   timelineOf,
   type WalRecord,
 } from "./wal.ts";
-import { releaseWaitingCommits } from "./waits.ts";
 
 const RETRY_MS = 100;
-/** A replication connection is dropped after this much silence. */
-const STREAM_TIMEOUT_MS = 4000;
 const MAX_BATCH = 8;
 
 /** Connects a standby to its configured upstream, if possible. */
@@ -32,7 +33,7 @@ export function tryConnect(
   const { world, net, nodes } = sim;
   const { receiver } = proc;
   if (receiver) {
-    if (world.nowMs - receiver.heardAtMs > STREAM_TIMEOUT_MS) {
+    if (world.nowMs - receiver.heardAtMs > DEFAULT_STALL_TIMEOUT_MS) {
       endReceiver(sim, receiver);
     }
     return;
@@ -51,7 +52,9 @@ export function tryConnect(
   }
   const isThere = server.hasPostmaster && server.mode !== "starting" &&
     world.nowMs >= server.postmasterFrozenUntilMs && !isFrozen(sim, upstream);
-  if (!isThere) return;
+  if (!isThere || !isPortOpen(sim, upstream) || isCatalogLocked(upstream)) {
+    return;
+  }
   if (isRefused(node, upstream)) return;
   connect(sim, node, proc, { upstream, server });
 }
@@ -60,6 +63,7 @@ export function tryConnect(
 function isRefused({ id, disk }: SimPgNode, upstream: SimPgNode): boolean {
   if (!acceptsMemberLogin(upstream, id)) return true;
   if (disk.systemId !== upstream.disk.systemId) return true;
+  if (simWalEnd(disk.wal) < upstream.disk.oldestLsn) return true;
   const theirs = upstream.disk.wal;
   const timeline = timelineOf(disk.wal);
   const at = theirs.history.findIndex((one) => one.timeline === timeline);
@@ -131,7 +135,7 @@ function arrive(sim: PgSim, stream: SimWalStream): void {
   if (stream.receiverEnded || stream.senderEnded) return;
   if (!proc || proc.receiver !== stream) return;
   const isHeld = isFrozen(sim, standby) || isFrozen(sim, upstream) ||
-    !isPgLinkUp(net, upstream.id, standby.id) ||
+    !isPgLinkUp(net, upstream.id, standby.id) || !isPortOpen(sim, upstream) ||
     world.nowMs < standby.diskHungUntilMs ||
     world.nowMs < standby.diskFullUntilMs;
   if (isHeld) {
@@ -169,7 +173,8 @@ function take(
 ): void {
   for (const record of records) appendRecord(disk.wal, record);
   disk.knownTimeline = Math.max(disk.knownTimeline, timelineOf(disk.wal));
-  const isHeld = world.nowMs < proc.replayHeldUntilMs || chance(world, 0.3);
+  const isHeld = world.nowMs < proc.replayHeldUntilMs || proc.isReplayBlocked ||
+    chance(world, 0.3);
   if (!isHeld) proc.replayed = disk.wal.records.length;
 }
 
@@ -200,7 +205,8 @@ function keepAlive(sim: PgSim, stream: SimWalStream): void {
   schedule(world, 200, () => {
     const { standby, upstream } = stream;
     if (stream.receiverEnded || stream.senderEnded) return;
-    const isAwake = !isFrozen(sim, standby) && !isFrozen(sim, upstream);
+    const isAwake = !isFrozen(sim, standby) && !isFrozen(sim, upstream) &&
+      isPortOpen(sim, upstream);
     if (isAwake && isPgLinkUp(net, upstream.id, standby.id)) {
       stream.heardAtMs = world.nowMs;
       if (standby.proc) standby.proc.heardAtMs = world.nowMs;
@@ -239,6 +245,6 @@ export function endSender(stream: SimWalStream): void {
   const { upstream, standby } = stream;
   upstream.proc?.senders.delete(stream);
   // Make the standby notice the closed connection at its next check.
-  stream.heardAtMs = Math.min(stream.heardAtMs, 0);
+  stream.heardAtMs = -Infinity;
   if (standby.proc?.receiver === stream) standby.proc.retryAtMs = 0;
 }

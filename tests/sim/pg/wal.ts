@@ -7,7 +7,16 @@ export interface WalRecord {
   readonly timeline: number;
   /** The epoch that wrote the record; 0 for initdb, -1 after a promotion without a grant. */
   readonly epoch: number;
-  readonly kind: "init" | "row" | "probe" | "checkpoint" | "switch";
+  readonly kind:
+    | "init"
+    | "row"
+    | "probe"
+    | "checkpoint"
+    | "switch"
+    | "lock"
+    | "unlock";
+  /** Whether a catalog is locked after this record. Only the end of its transaction or a promotion releases it. */
+  readonly isLocked: boolean;
   /** The number of the row that it commits; 0 for none. */
   readonly row: number;
 }
@@ -82,7 +91,9 @@ export function writeWalRecord(
   const lsn = simWalEnd(wal);
   const ordinal = wal.records.length;
   const end = lsn + bytes;
-  const record = { ordinal, lsn, end, timeline, epoch, kind, row };
+  const isLocked = kind === "lock" || kind !== "unlock" && kind !== "switch" &&
+      (wal.records.at(-1)?.isLocked ?? false);
+  const record = { ordinal, lsn, end, timeline, epoch, kind, row, isLocked };
   appendRecord(wal, record);
   return record;
 }
@@ -97,4 +108,10 @@ export function isPrefix(a: Wal, b: Wal): boolean {
 /** Returns an independent copy. */
 export function copyWal({ records, history }: Wal): Wal {
   return { records: [...records], tail: 0, history: [...history] };
+}
+
+/** Loses all records but the first so many, as a bad sector does. */
+export function truncateWal(wal: Wal, count: number): void {
+  wal.records = wal.records.slice(0, count);
+  wal.tail = 0;
 }

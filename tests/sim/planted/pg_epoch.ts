@@ -39,8 +39,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  if (logins && view.failures === 0) return logins;",
-      new: `  if (logins && phase.kind === "open") return logins;`,
+      old:
+        "if (access && view.failures === 0 && !server.unanswered) return access;",
+      new: 'if (access && phase.kind === "open") return access;',
     }],
     seeds: 100,
   },
@@ -118,23 +119,17 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     name: "pg_reigns_again_without_grant",
     wrong: "A primary that was restarted goes on with its old grant.",
     standsFor: "R24, T5",
-    edits: [
-      {
-        file: "pg/policy/plan_primary.ts",
-        old: `      return wasPrimaryInEpoch(active, view) ||
-          isPastTakeover(state, active, view, server)
-        ?`,
-        new: `      return false
-        ?`,
-      },
-      {
-        file: "pg/policy/plan_primary.ts",
-        old: `      return wasPrimaryInEpoch(active, view)
-        ? idle("PostgreSQL has stopped; waiting for the next epoch")
-        : { kind: "start" };`,
-        new: `      return { kind: "start" };`,
-      },
-    ],
+    edits: [{
+      file: "pg/policy/plan_primary.ts",
+      old:
+        "      return active.grant.promoted ||\n          isPastTakeover(state, active, view, server)\n        ?",
+      new: "      return false\n        ?",
+    }, {
+      file: "pg/policy/plan_primary.ts",
+      old:
+        '      return active.grant.promoted\n        ? idle("PostgreSQL has stopped; waiting for the next epoch")\n        : { kind: "start" };',
+      new: '      return { kind: "start" };',
+    }],
     seeds: 200,
   },
   {
@@ -143,11 +138,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R22",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: `  if (rendered.hba !== "closed" || server.sessions > 0) {
-    return { kind: "close" };
-  }
-  if (!server.replayDone)`,
-      new: "  if (!server.replayDone)",
+      old:
+        '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }\n  if (!server.isEndKnown)',
+      new: "  if (!server.isEndKnown)",
     }],
     seeds: 1500,
   },
@@ -185,10 +178,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Where a log ends is not known when it is told to follow.",
     standsFor: "R29, T12",
     edits: [{
-      file: "pg/policy/plan_following.ts",
-      old:
-        '  if (!isEndKnown(state, view, server)) return { kind: "finish_replay" };\n',
-      new: "",
+      file: "pg/policy/local_copy.ts",
+      old: "const { isEndKnown, endLsn: lsn, timeline } = server;",
+      new: "const { isEndKnown, replayLsn: lsn, timeline } = server;",
     }],
     seeds: 1500,
   },
@@ -312,8 +304,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R18",
     edits: [{
       file: "pg/policy/active_epoch.ts",
-      old: "  if (isRuleChanging(state) && isMet(rule, primary)) return null;",
-      new: "  if (isRuleChanging(state)) return null;",
+      old: "isRuleChanging(state) && !primary.isBlind && isMet(rule, primary)",
+      new: "isRuleChanging(state)",
     }],
     seeds: 200,
   },

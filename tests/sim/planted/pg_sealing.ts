@@ -72,14 +72,12 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/policy/plan_sealing.ts",
       old:
-        `  if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
-  switch (server.kind) {
-    case "standby":
-      return !server.receiver && isEndKnown(state, view, server);`,
-      new: `  if (saved.pledge < phase.epoch) return false;
-  switch (server.kind) {
-    case "standby":
-      return isEndKnown(state, view, server);`,
+        "if (saved.pledge < phase.epoch || saved.upstream !== null) return false;",
+      new: "if (saved.pledge < phase.epoch) return false;",
+    }, {
+      file: "pg/policy/plan_sealing.ts",
+      old: "return !isReceiving && knownEnd(view) !== null;",
+      new: "return isReceiving || knownEnd(view) !== null;",
     }],
     says: "still streams",
     seeds: 10,
@@ -89,9 +87,9 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "What is replayed so far after a restart is taken for the end.",
     standsFor: "R12, T12",
     edits: [{
-      file: "pg/policy/plan_sealing.ts",
-      old: "  return endLsn > replayLsn && replayLsn > startLsn;",
-      new: "  return endLsn >= startLsn || replayLsn >= 0;",
+      file: "pg/policy/report_of.ts",
+      old: 'server.kind === "standby" ? server.endLsn : server.flushLsn',
+      new: 'server.kind === "standby" ? server.replayLsn : server.flushLsn',
     }],
     seeds: 400,
   },
@@ -140,8 +138,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R16",
     edits: [{
       file: "pg/policy/choose_winner.ts",
-      old: "isAlive && !member.tags.nofailover && !member.maintenance",
-      new: "isAlive && !member.maintenance",
+      old: "!tags.nofailover && !maintenance",
+      new: "!maintenance",
     }],
     says: "R16",
     seeds: 1,

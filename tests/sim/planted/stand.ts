@@ -26,12 +26,16 @@ export const STAND_BUGS: readonly StandBug[] = [
     "  recordRendered",
   ], [
     "pg/agent/standby_steps.ts",
-    "isGone ? goneChecks + 1 : 0",
-    "goneChecks + 1",
+    "  await instance.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n",
+    "",
   ], [
     "pg/agent/observe_standby.ts",
-    "receiver: seen.receiver !== null ||",
-    "receiver: false &&",
+    "receiver: receiver !== null ||\n      (seen",
+    "receiver: false &&\n      (seen",
+  ], [
+    "pg/agent/observe_standby.ts",
+    "streaming ? null : readWalEnd(",
+    "readWalEnd(",
   ]),
   bug("fence_trusts_the_clock", "clock-jumps", [
     "pg/agent/leader_contact.ts",
@@ -59,7 +63,7 @@ export const STAND_BUGS: readonly StandBug[] = [
   ]),
   bug("guard_never_acts", "dead-agent", [
     "pg/agent/guarding.ts",
-    "startGuard({ graceMs })",
+    "startGuard(how)",
     "startGuard({ graceMs: 600_000 })",
   ]),
   bug("hung_probe_ignored", "hung-disk", [
@@ -74,7 +78,7 @@ export const STAND_BUGS: readonly StandBug[] = [
   ]),
   bug("fence_ignores_standbys", "raft-stalls", [
     "pg/agent/probing.ts",
-    "probe.acknowledgedAtMs = probe.startedAtMs;",
+    "      newest.startedAtMs,\n",
     "",
   ]),
   bug("commits_do_not_wait", "majority-lost", [

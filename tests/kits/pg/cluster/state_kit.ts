@@ -78,6 +78,7 @@ export function grantAt(epoch: number, patch: Partial<Grant> = {}): Grant {
     parent: epoch - 1,
     startLsn: (epoch - 1) * 100,
     promoted: true,
+    proof: "standbys",
     ...patch,
   };
 }
@@ -141,6 +142,8 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
     ],
     why: "",
     gaveUp: [],
+    possibleLoss: null,
+    damage: null,
     atMs: 0,
     ...patch,
   };

@@ -41,7 +41,12 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
           upstream: null,
           pledge: step.pledge ?? saved.pledge,
         },
-        server: { ...server, receiver: false, streaming: false },
+        server: {
+          ...server,
+          receiver: false,
+          streaming: false,
+          isEndKnown: true,
+        },
       };
     case "set_logins":
       return { ...view, logins: { roles: step.members, users: [] } };
@@ -58,7 +63,7 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
         rendered: { ...rendered, hba: "closed" },
         server: { ...server, sessions: 0 },
       };
-    case "finish_replay":
+    case "unblock_replay":
       return {
         ...view,
         server: { ...server, replayLsn: server.endLsn, replayDone: true },

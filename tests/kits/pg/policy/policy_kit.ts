@@ -1,4 +1,7 @@
+import { beginRecord } from "../../../../pg/cluster/history.ts";
 import {
+  type ClusterState,
+  type EpochEndReason,
   type MemberId,
   roleName,
   slotName,
@@ -59,6 +62,7 @@ export function report(
       streaming: true,
       silentMs: 10,
       refused: false,
+      unreachedMs: 0,
     },
     needsClone: false,
     readyForSwitchover: 0,
@@ -96,6 +100,7 @@ export function primaryReport(
     primary: {
       epoch: 1,
       flushLsn: 100,
+      confirmedLsn: 0,
       standbys: [2, 3].map((id) => ({
         copy: copy(id),
         streaming: true,
@@ -162,7 +167,10 @@ export function standby(patch: Partial<StandbyServer> = {}): StandbyServer {
     refused: false,
     timeline: 2,
     sessions: 0,
-    broken: null,
+    isEndKnown: patch.streaming === false,
+    isReplayBlocked: false,
+    unreachedMs: 0,
+    unanswered: null,
     ...patch,
   };
 }
@@ -184,6 +192,8 @@ export function primaryServer(
     standbys: [],
     absent: [],
     syncWaiters: 0,
+    confirmedLsn: 0,
+    unanswered: null,
     failing: null,
     ...patch,
   };
@@ -236,6 +246,10 @@ export function testView(
     canRewind: true,
     source: "checkpointed",
     rewindFailed: 0,
+    upstreamOldestLsn: null,
+    mayFetchWal: false,
+    areCommitsWaiting: false,
+    isShutDownByHand: false,
     failedStarts: 0,
     failures: 0,
     failure: "",
@@ -277,4 +291,18 @@ export function commandTypeOf(
   { command }: { readonly command: { readonly type: string } | null },
 ): string | null {
   return command?.type ?? null;
+}
+
+/** A state whose history has so many failovers for one reason, all at time 0. */
+export function afterFailovers(
+  state: ClusterState,
+  reason: EpochEndReason,
+  count: number,
+): ClusterState {
+  const times = { lostAtMs: 0, detectedAtMs: 0 };
+  const start = { epoch: 1, reason, detail: "", from: 2, ...times };
+  return Array.from({ length: count }).reduce<ClusterState>(
+    (before) => beginRecord(before, { ...start, kind: "failover" }),
+    state,
+  );
 }

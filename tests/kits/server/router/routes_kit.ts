@@ -57,6 +57,7 @@ export function routedState(
       parent: epoch - 1,
       startLsn,
       promoted: true,
+      proof: "standbys",
     }],
   };
 }
@@ -120,6 +121,7 @@ export function routedPrimaryReport(
       hasCheckpoint: true,
       handover: 0,
       syncWaiters: 0,
+      confirmedLsn: 0,
       admitted: [],
     },
   });
@@ -141,6 +143,7 @@ export function routedStandbyReport(
       streaming: true,
       silentMs: 0,
       refused: false,
+      unreachedMs: 0,
     },
     ...patch,
   });

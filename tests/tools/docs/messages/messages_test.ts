@@ -10,6 +10,8 @@ const MIN_QUOTE_CHARS = 20;
 /** Expressions that pass on a text from elsewhere, mostly a thrown error. Their entries are added by hand. */
 const PASSED_ON: ReadonlySet<string> = new Set([
   "NODE_REMOVED_MESSAGE",
+  "READING_WAL",
+  "alarm",
   "data.why",
   "endOfLife",
   "event.message",
@@ -21,8 +23,11 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "messageOf(error)",
   "objection",
   "problem",
+  'server.isEndKnown ? "Sealed" : READING_WAL',
+  "server.unanswered",
   "shutOutBy(grant.winner.id)",
   "shutOutBy(source)",
+  "unanswered",
   "unrenewed",
 ]);
 

@@ -145,7 +145,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
     after: "5m",
     summary: "The standby lacks more than 16 MB of WAL",
     advice:
-      "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs a new clone.",
+      "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone.",
   },
   {
     name: "PgraftReplayLag",
@@ -165,7 +165,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
     after: "5m",
     summary: "An unused slot on the primary keeps more than 512 MB of WAL",
     advice:
-      "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (1 GB by default). Drop a slot of your own that nobody needs.",
+      "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs.",
   },
   {
     name: "PgraftSlotLost",
