@@ -14,16 +14,21 @@ import {
   createJsonObject,
   type FlushedWal,
   nextWalObjects,
-  targetProblems,
   uploadWalObjects,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
 import { logger } from "../observe/mod.ts";
-import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
+import {
+  holdWal,
+  type WalBacklog,
+  walFileOf,
+  wholeSegmentOf,
+} from "./backlog.ts";
 import {
   archivingMembers,
   type BackupMember,
   queryWalEnd,
+  readyTargetOf,
   type ServingCopy,
 } from "./member.ts";
 import { ARCHIVES_FOLDER } from "./target.ts";
@@ -50,6 +55,7 @@ async function beginArchive(
   { target, marker }: Pick<WalArchive, "target" | "marker">,
 ): Promise<void> {
   const { epoch, history, systemId, segmentBytes } = copy;
+  await holdWal(member);
   const lsn = await queryWalEnd(member, copy);
   const beganAtMs = Date.now();
   const id = `${compactTime(beganAtMs)}-${crypto.randomUUID().slice(0, 8)}`;
@@ -105,18 +111,16 @@ export async function manageArchive(
   copy: ServingCopy,
 ): Promise<void> {
   const { epoch, history, segmentBytes } = copy;
-  const state = member.state();
-  const { archive, targets } = state;
+  const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
   if (
     archive &&
     (archive.systemId !== copy.systemId || !members.some((id) => id in targets))
   ) return await member.propose({ type: "end", epoch });
-  const own = targets[member.config.node.id];
-  if (
-    own?.kind === "usable" && own.marker !== archive?.marker &&
-    targetProblems(state, members).length === 0
-  ) return await beginArchive(member, copy, own);
+  const own = readyTargetOf(member);
+  if (own && own.marker !== archive?.marker) {
+    return await beginArchive(member, copy, own);
+  }
   if (!archive) return;
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history });

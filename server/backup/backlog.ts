@@ -30,6 +30,7 @@ import {
   type BackupMember,
   queryOwnServer,
   queryWalEnd,
+  readyTargetOf,
   type ServingCopy,
   servingRoleOf,
 } from "./member.ts";
@@ -224,6 +225,11 @@ async function moveSlot(member: BackupMember, lsn: Lsn | null): Promise<void> {
   }
 }
 
+/** Makes sure that the slot exists, so that no checkpoint removes the current segment. */
+export function holdWal(member: BackupMember): Promise<void> {
+  return moveSlot(member, 0);
+}
+
 /** Removes the saved segments that are not wanted, and returns the others. */
 async function release(
   { directory }: Backlog,
@@ -287,7 +293,10 @@ async function keep(backlog: Backlog, copy: ServingCopy): Promise<void> {
   const { member } = backlog;
   const { archive, command } = member.state();
   if (!archive && !command) {
-    return backlog.mayKeep ? await keepNothing(backlog) : undefined;
+    // The primary makes the slot before it begins an archive.
+    if (readyTargetOf(member)) backlog.mayKeep = true;
+    else if (backlog.mayKeep) await keepNothing(backlog);
+    return;
   }
   backlog.mayKeep = true;
   // Until the new primary has resumed the archive, its position may be on another history.
