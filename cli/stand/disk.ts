@@ -4,6 +4,7 @@ import {
   listNames,
   messageOf,
   pause,
+  present,
   removeIfThere,
   syncPath,
   systemClock,
@@ -17,9 +18,11 @@ export const DISK_STATES = ["ok", "full", "slow", "hang", "fail"] as const;
 export type DiskState = typeof DISK_STATES[number];
 
 /** The image is sparse. */
-const IMAGE_BYTES = 4 * 1024 ** 3;
+const IMAGE_BYTES = 8 * 1024 ** 3;
 /** A slow disk stalls and works in turns. */
 const SLOW = { stallMs: 250, workMs: 50 };
+const SECTOR_BYTES = 512;
+const SEGMENT_BYTES = 16 * 1024 ** 2;
 const EXT4_IOC_SHUTDOWN = 0x8004587dn;
 const WITHOUT_FLUSH = 2;
 
@@ -174,4 +177,20 @@ export async function removeStandDirectory(root: string): Promise<void> {
   await killDemoProcesses(root);
   for (const path of disks) await runSystemProgram("umount", "--lazy", path);
   await removeDemoDirectory(root);
+}
+
+/** Zeroes the sector that follows a position in the WAL of a stopped server. */
+export async function damageWal(dataDir: string, lsn: number): Promise<void> {
+  const at = Math.ceil(lsn / SECTOR_BYTES) * SECTOR_BYTES;
+  const hex = (value: number): string =>
+    Math.floor(value).toString(16).toUpperCase().padStart(8, "0");
+  const suffix = hex(at / 2 ** 32) + hex(at % 2 ** 32 / SEGMENT_BYTES);
+  const names = await listNames(join(dataDir, "pg_wal"));
+  const name = present(
+    names.sort().findLast((one) => one.endsWith(suffix)),
+    "the segment",
+  );
+  using file = await Deno.open(join(dataDir, "pg_wal", name), { write: true });
+  await file.seek(at % SEGMENT_BYTES, Deno.SeekMode.Start);
+  await file.write(new Uint8Array(SECTOR_BYTES));
 }

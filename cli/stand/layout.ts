@@ -1,5 +1,8 @@
 import { ipBytes, isBlockedPort, parseHostPort } from "../../base/mod.ts";
-import { HOST_OFFSET } from "./network.ts";
+
+/** Node 1 has the address .10, as the first node of pg_leader's stand. The bridge has .1. */
+export const HOST_OFFSET = 9;
+
 import { StandRefusal } from "./system.ts";
 
 /** Each node has its own address, so all use the same ports. */

@@ -1,20 +1,26 @@
 import { join } from "node:path";
-import { removeIfThere } from "../../base/mod.ts";
+import { pathExists, removeIfThere } from "../../base/mod.ts";
 import { killDemoProcesses } from "../demo/directory.ts";
 import {
   machinesNamed,
   numberArgument,
   type StandCommand,
 } from "./arguments.ts";
-import { DISK_STATES, type DiskState } from "./disk.ts";
+import { damageWal, DISK_STATES, type DiskState } from "./disk.ts";
 import {
   MACHINE_PARTS,
   signalMachinePart,
   type StandMachine,
 } from "./machine.ts";
 import { flushNetwork } from "./network_commands.ts";
-import { expectOnStand, setHogs, type Stand } from "./stand.ts";
-import { StandRefusal } from "./system.ts";
+import {
+  EXPECT_TIMEOUT_MS,
+  expectOnStand,
+  setHogs,
+  type Stand,
+  withMachineSession,
+} from "./stand.ts";
+import { runSystemProgram, StandRefusal } from "./system.ts";
 
 const MAX_OFFSET_SECONDS = 366 * 86_400;
 const MAX_HOGS = 64;
@@ -105,6 +111,49 @@ function wipe(stand: Stand, words: readonly string[]): Promise<unknown> {
   );
 }
 
+/** The sector lies this far before the end of WAL, among acknowledged commits. */
+const DAMAGE_BEFORE_END_BYTES = 4096;
+
+async function damage(machine: StandMachine): Promise<void> {
+  const [row] = await withMachineSession(machine, (session) =>
+    session.run(
+      `select case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end - '0/0' as lsn`,
+      [],
+      EXPECT_TIMEOUT_MS,
+    ));
+  await killMachine(machine);
+  await damageWal(
+    join(machine.directory, "pg"),
+    Number(row?.["lsn"]) - DAMAGE_BEFORE_END_BYTES,
+  );
+}
+
+function snapshotOf({ root }: Stand, { id }: StandMachine): string {
+  return join(root, `snapshot${id}`);
+}
+
+async function replaceDirectory(source: string, target: string): Promise<void> {
+  await removeIfThere(target);
+  await runSystemProgram("cp", "-a", source, target);
+}
+
+async function takeSnapshot(
+  stand: Stand,
+  machine: StandMachine,
+): Promise<void> {
+  await killMachine(machine);
+  await replaceDirectory(machine.directory, snapshotOf(stand, machine));
+}
+
+async function rollBack(stand: Stand, machine: StandMachine): Promise<void> {
+  const snapshot = snapshotOf(stand, machine);
+  if (!await pathExists(snapshot)) {
+    throw new StandRefusal(`Type snapshot ${machine.id} first`);
+  }
+  await killMachine(machine);
+  await replaceDirectory(snapshot, machine.directory);
+}
+
 async function heal(stand: Stand): Promise<void> {
   await setHogs(stand, 0);
   await flushNetwork(stand);
@@ -162,6 +211,35 @@ export const MACHINE_COMMANDS: readonly StandCommand[] = [
     usage: "[postgres] [NODES]",
     help: "Kill, and delete the data",
     run: wipe,
+  },
+  {
+    names: ["damage"],
+    usage: "[NODES]",
+    help: "Kill, and zero a sector of recent WAL",
+    run: (stand, words) =>
+      Promise.all(unlessHung(machinesNamed(stand, words)).map(damage)),
+  },
+  {
+    names: ["snapshot"],
+    usage: "[NODES]",
+    help: "Kill, and keep a copy of the disk",
+    run: (stand, words) =>
+      Promise.all(
+        unlessHung(machinesNamed(stand, words)).map((one) =>
+          takeSnapshot(stand, one)
+        ),
+      ),
+  },
+  {
+    names: ["rollback"],
+    usage: "[NODES]",
+    help: "Kill, and put that copy back",
+    run: (stand, words) =>
+      Promise.all(
+        unlessHung(machinesNamed(stand, words)).map((one) =>
+          rollBack(stand, one)
+        ),
+      ),
   },
   {
     names: ["disk"],

@@ -42,5 +42,10 @@ export type {
 export type { StandCommand } from "./arguments.ts";
 export type { StandClient, StandClients } from "./clients.ts";
 export type { StandClock } from "./clock.ts";
-export { DISK_STATES, type DiskState, type StandDisk } from "./disk.ts";
+export {
+  damageWal,
+  DISK_STATES,
+  type DiskState,
+  type StandDisk,
+} from "./disk.ts";
 export type { StandLink, StandNetwork } from "./network.ts";

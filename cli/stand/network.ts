@@ -1,19 +1,19 @@
 import { invariant, present } from "../../base/mod.ts";
 import { DELAY_DEVICE, startDelayLine } from "./delay_line.ts";
+import { HOST_OFFSET, STAND_PORTS } from "./layout.ts";
 import {
   findSystemProgram,
   hasPrivateNetwork,
   runSystemProgram,
 } from "./system.ts";
 
-/** Node 1 has the address .10, as the first node of pg_leader's stand. The bridge has .1. */
-export const HOST_OFFSET = 9;
-
 /** One direction between two nodes. Clients are not affected by it. */
 export interface StandLink {
   readonly from: number;
   readonly to: number;
   isCut: boolean;
+  /** Whether `from` can't reach the port of PostgreSQL on `to`. */
+  isPortBlocked: boolean;
   lossPercent: number;
   delayMs: number;
 }
@@ -85,6 +85,17 @@ async function writeRules({ links, hostOf }: NetworkState): Promise<void> {
       link.isCut ? "" : `numgen random mod 100 < ${link.lossPercent}`
     } counter name ${counterOf(link)} drop`
   );
+  const blocks = links.filter((link) => link.isPortBlocked).flatMap((link) => {
+    const [client, server] = [hostOf(link.from), hostOf(link.to)];
+    return [
+      `ip saddr ${client} ip daddr ${server} tcp dport`,
+      `ip saddr ${server} ip daddr ${client} tcp sport`,
+    ].map((match) =>
+      `add rule bridge stand links ${match} ${STAND_PORTS.postgres} counter name ${
+        counterOf(link)
+      } drop`
+    );
+  });
   await runSystemProgram(
     "nft",
     [
@@ -93,6 +104,7 @@ async function writeRules({ links, hostOf }: NetworkState): Promise<void> {
       ...links.map((link) => `add counter bridge stand ${counterOf(link)}`),
       "flush chain bridge stand links",
       ...rules,
+      ...blocks,
     ].join("; "),
   );
 }
@@ -167,6 +179,7 @@ export async function startStandNetwork(
         from,
         to,
         isCut: false,
+        isPortBlocked: false,
         lossPercent: 0,
         delayMs: 0,
       }))

@@ -43,6 +43,7 @@ function touching(stand: Stand, words: readonly string[]): LinkFilter {
 export function flushNetwork({ network }: Stand): Promise<void> {
   return network.change(() => true, {
     isCut: false,
+    isPortBlocked: false,
     lossPercent: 0,
     delayMs: 0,
   });
@@ -51,13 +52,13 @@ export function flushNetwork({ network }: Stand): Promise<void> {
 async function printStatistics({ network, say }: Stand): Promise<void> {
   const dropped = await network.dropped();
   const rows = network.links.flatMap((
-    { from, to, isCut, lossPercent, delayMs },
+    { from, to, isCut, isPortBlocked, lossPercent, delayMs },
     at,
   ) =>
-    isCut || lossPercent || delayMs || dropped[at]
+    isCut || isPortBlocked || lossPercent || delayMs || dropped[at]
       ? [[
         `${from} > ${to}`,
-        isCut ? "cut" : "open",
+        isCut ? "cut" : isPortBlocked ? "blocked" : "open",
         `${lossPercent} %`,
         `${delayMs} ms`,
         String(dropped[at]),
@@ -99,6 +100,17 @@ export const NETWORK_COMMANDS: readonly StandCommand[] = [
       stand.network.change(between(stand, [one, another, "both", ...more]), {
         isCut: true,
       }),
+  },
+  {
+    names: ["block"],
+    usage: "[NODES]",
+    help: "Cut only their PostgreSQL's port off",
+    run: (stand, words) => {
+      const ids = machinesNamed(stand, words).map(({ id }) => id);
+      return stand.network.change((_, to) => ids.includes(to), {
+        isPortBlocked: true,
+      });
+    },
   },
   {
     names: ["slow"],
