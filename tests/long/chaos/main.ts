@@ -35,6 +35,7 @@ const USAGE = `Usage: deno task test:long chaos [options]   (as root)
   --nodes N      3 to 9 (3)
   --from R       skip the rounds before round R (1)
   --every S      seconds from one round's start to the next, at least (15)
+  --megabytes N  the size of the database (1000)
   --postgres V   the major version (the newest installed)
   --other FILE   another version of pgraft, to which nodes change and back;
                  then there are no backups
@@ -46,6 +47,7 @@ interface ChaosPlan {
   readonly rounds: Iterable<readonly [number, ChaosRound]>;
   readonly minutes: number;
   readonly everyMs: number;
+  readonly megabytes: number;
 }
 
 function say(line: string): Promise<void> {
@@ -72,7 +74,7 @@ async function runRounds(
   plan: ChaosPlan,
 ): Promise<string | null> {
   if (stand.hasBackups) await awaitFirstBackup(stand);
-  await using workloads = await startWorkloads(stand);
+  await using workloads = await startWorkloads(stand, plan.megabytes);
   await runStandLine(stand, "expect healthy");
   const endMs = performance.now() + plan.minutes * 60_000;
   let moment = "";
@@ -88,6 +90,8 @@ async function runRounds(
       await say(moment);
       recorder.beginRound(round.kind);
       await runRound(stand, round);
+      const gapMs = recorder.rounds.at(-1)?.longestGapMs ?? 0;
+      await say(`  the longest gap: ${Math.round(gapMs)} ms`);
       await pause(
         systemClock(),
         Math.max(0, startedMs + plan.everyMs - performance.now()),
@@ -108,12 +112,22 @@ async function runRounds(
 async function main(): Promise<number> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["minutes", "seed", "nodes", "from", "every", "postgres", "other"],
+    string: [
+      "minutes",
+      "seed",
+      "nodes",
+      "from",
+      "every",
+      "megabytes",
+      "postgres",
+      "other",
+    ],
     default: {
       minutes: "10",
       nodes: "3",
       from: "1",
       every: "15",
+      megabytes: "1000",
       seed: String(crypto.getRandomValues(new Uint16Array(1))[0]),
     },
   });
@@ -123,8 +137,16 @@ async function main(): Promise<number> {
     given.nodes,
     given.from,
     given.every,
+    given.megabytes,
   ].map(Number);
-  const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0] = numbers;
+  const [
+    minutes = 0,
+    seed = 0,
+    nodes = 0,
+    from = 0,
+    seconds = 0,
+    megabytes = 0,
+  ] = numbers;
   if (
     given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)
   ) {
@@ -134,7 +156,7 @@ async function main(): Promise<number> {
   const major = given.postgres ? Number(given.postgres) : null;
   await isolateStand({ major, say });
   const replay =
-    `deno task test:long chaos --minutes ${minutes} --nodes ${nodes} --seed ${seed}`;
+    `deno task test:long chaos --minutes ${minutes} --nodes ${nodes} --megabytes ${megabytes} --seed ${seed}`;
   await say(replay);
   const { signal, failure } = listenForDemoStop();
   const recorder = createChaosRecorder(() => performance.now());
@@ -161,6 +183,7 @@ async function main(): Promise<number> {
     rounds,
     minutes,
     everyMs: seconds * 1000,
+    megabytes,
   })
     .then(
       (violation) => violation && `VIOLATION by ${violation}`,

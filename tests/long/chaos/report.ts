@@ -8,9 +8,33 @@ import {
 } from "../../bench/measure/figures.ts";
 
 const SECOND_MS = 1000;
+/** The longest gap that a fault may cause, also while a catalog is locked or a standby's replay is blocked. */
+const BARS_MS: Readonly<Record<string, number>> = {
+  "node killed": 5000,
+  "node stopped": 5000,
+  "node frozen": 5000,
+  "node cut off": 5000,
+  "power lost": 5000,
+  "data lost": 5000,
+  "machine replaced": 5000,
+  "WAL damaged": 5000,
+  "old snapshot": 5000,
+  "port blocked": 8000,
+  "process frozen": 8000,
+  "disk hangs": 8000,
+};
 const COLUMNS: readonly FigureColumn[] = [
   { title: "fault", width: 18, isText: true },
-  ...["rounds", "gap p50", "p95", "max ms", "whole s", "written %"].map((
+  ...[
+    "rounds",
+    "gap p50",
+    "p95",
+    "max ms",
+    "bar",
+    "over it",
+    "whole s",
+    "written %",
+  ].map((
     title,
   ) => ({ title, width: 9 })),
 ];
@@ -68,11 +92,14 @@ function rowOf(kind: string, rounds: readonly RoundRecord[]): string {
   const whole = rounds.flatMap(({ seconds }) => seconds).filter(({ isWhole }) =>
     isWhole
   );
+  const barMs = BARS_MS[kind] ?? NaN;
   const figures = [
     rounds.length,
     median(gaps),
     quantile(gaps, 0.95),
     quantile(gaps, 1),
+    barMs,
+    barMs && gaps.filter((gapMs) => gapMs > barMs).length,
     whole.length,
   ];
   return tableRow(COLUMNS, [
@@ -92,6 +119,7 @@ export function formatChaosTable(rounds: readonly RoundRecord[]): string {
   ) => rowOf(kind, some)).sort();
   return `${tableHead(COLUMNS)}${rows.join("")}${rowOf("all", rounds)}
 gap: a round's longest time without a write, also while no majority was whole.
+bar: the longest gap that this fault may cause; over it: the rounds with a longer one.
 whole s: seconds in which a majority ran, had working disks and was connected.
 written: the share of those with a write acknowledged through a router.
 `;

@@ -36,6 +36,19 @@ const ALONE: Readonly<Record<string, Fault>> = {
   "machine replaced": ({ node }) => [`wipe ${node}`],
   "member removed":
     () => ["ctl nodes remove @standby1 --keep-secret --yes", "wipe standby1"],
+  "WAL damaged": ({ node }) => [`damage ${node}`],
+  "old snapshot": ({ nodes, pick }) => {
+    // Roles change on the way, so the node is named by its number.
+    const id = pick(...Array.from({ length: nodes }, (_, at) => at + 1));
+    return [
+      `snapshot ${id}`,
+      "heal",
+      "expect healthy",
+      ...pick([], [`ctl switchover ${id} --yes -t 30`, "expect healthy"]),
+      "wait 3s",
+      `rollback ${id}`,
+    ];
+  },
 };
 
 const FAULTS: Readonly<Record<string, Fault>> = {
@@ -51,6 +64,8 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "power lost": ({ node }) => [`poweroff ${node}`],
   "all restarted": ({ pick }) => [`${pick("kill", "poweroff", "stop")} all`],
   "node cut off": ({ node }) => [`brainsplit ${node}`],
+  // It lasts longer than the cluster's patience.
+  "port blocked": ({ node }) => [`block ${node}`, "wait 8s"],
   "split in two": (
     { pick },
   ) => [`brainsplit ${pick("primary,standby1", "standby1,standby2")}`],

@@ -16,6 +16,12 @@ import {
   type WireConnection,
   WireError,
 } from "../../kits/postgres/mod.ts";
+import {
+  type Chore,
+  CHORE_TIMEOUT_MS,
+  dailyChores,
+  fillDatabase,
+} from "./chores.ts";
 import { findListAnomalies, type ListTransaction } from "./list_anomalies.ts";
 
 const ACCOUNTS = 10;
@@ -50,6 +56,7 @@ interface Work {
   operations: number;
   failedOperations: number;
   totalsRead: number;
+  chores: number;
 }
 
 function below(limit: number): number {
@@ -189,6 +196,14 @@ function inSession(
   };
 }
 
+async function runChore(work: Work, chore: Chore): Promise<void> {
+  await pause(systemClock(), below(2 * chore.everyMs), work.signal);
+  if (work.signal.aborted) return;
+  using session = await connect(work.stand, chore.port);
+  await session.query(chore.sql(below), CHORE_TIMEOUT_MS);
+  work.chores += 1;
+}
+
 async function check(work: Work): Promise<string[]> {
   using session = await connect(work.stand);
   await readTotal(work, session);
@@ -217,9 +232,13 @@ async function check(work: Work): Promise<string[]> {
 }
 
 /** Creates the tables and starts the clients. */
-export async function startWorkloads(stand: Stand): Promise<Workloads> {
+export async function startWorkloads(
+  stand: Stand,
+  megabytes: number,
+): Promise<Workloads> {
   using session = await connect(stand);
   await session.query(TABLES);
+  await fillDatabase(session, megabytes);
   await call(stand, "PUT", "/v1/kv/counter", { value: "0" });
   const stopping = new AbortController();
   const work: Work = {
@@ -233,6 +252,7 @@ export async function startWorkloads(stand: Stand): Promise<Workloads> {
     operations: 0,
     failedOperations: 0,
     totalsRead: 0,
+    chores: 0,
   };
   const clients = [
     inSession(transfer),
@@ -242,6 +262,9 @@ export async function startWorkloads(stand: Stand): Promise<Workloads> {
     countUp,
     countUp,
     runOnce,
+    ...dailyChores(megabytes).map((chore) => (work: Work) =>
+      runChore(work, chore)
+    ),
   ];
   const running = Promise.all(clients.map(async (client) => {
     while (!work.signal.aborted) {
@@ -266,7 +289,7 @@ export async function startWorkloads(stand: Stand): Promise<Workloads> {
           () => check(work),
         ),
       );
-      return `${work.transactions.length} list transactions, ${work.totalsRead} totals read, ${work.counted.size} compare-and-sets, ${work.operations} exactly-once operations`;
+      return `${work.transactions.length} list transactions, ${work.totalsRead} totals read, ${work.counted.size} compare-and-sets, ${work.operations} exactly-once operations, ${work.chores} reports, bursts and catalog rewrites`;
     },
   };
 }
