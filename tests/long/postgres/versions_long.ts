@@ -27,12 +27,9 @@ const SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const said = primary.agent.process().output();
-      assertMatch(said, /how much could not be counted/);
       assertMatch(said, new RegExp(`Cloned from node ${next.primary.id}`));
       const [record] = await cluster.history();
-      assertEquals(record?.given_up, [
-        { id: primary.id, bytes: null, commits: null },
-      ]);
+      assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
       const { rows } = await next.primary.query(
         "select count(*) from ledger where writer = 0",
       );

@@ -1,0 +1,155 @@
+/**
+ * What a database in use does to a cluster: locks, lag, much WAL and bad sectors.
+ *
+ * @module
+ */
+import { present } from "../../../base/mod.ts";
+import { until } from "../nodes/until.ts";
+import { CutProxy } from "../raft/http/proxy_kit.ts";
+import {
+  type PgCluster,
+  type PgClusterOptions,
+  withPgCluster,
+} from "./cluster.ts";
+import type { Ledger } from "./ledger.ts";
+import type { PgNode } from "./node.ts";
+import { commandLineOf, signalPid } from "./processes.ts";
+import { type FaultUnderLoad, underLoad } from "./scenario_kit.ts";
+
+/** The limit for a statement that writes much WAL, or that sleeps on purpose. */
+export const LONG_STATEMENT_MS = 300_000;
+
+/** Returns the first value of a statement. */
+export async function valueOn(node: PgNode, sql: string): Promise<string> {
+  return (await node.queryLocally(sql, LONG_STATEMENT_MS)).rows[0]?.[0] ?? "";
+}
+
+/** Returns the end of a primary's WAL. */
+export async function walEndOf(primary: PgNode): Promise<number> {
+  return Number(
+    await valueOn(primary, "select pg_current_wal_flush_lsn() - '0/0'"),
+  );
+}
+
+/** Writes so much WAL without making the database larger, and then lets checkpoints remove what they may. */
+export async function writeWal(
+  primary: PgNode,
+  megabytes: number,
+): Promise<void> {
+  using session = await primary.connect();
+  for (let left = megabytes; left > 0; left -= 16) {
+    await session.query(
+      "select count(pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))) from generate_series(1, 16)",
+      LONG_STATEMENT_MS,
+    );
+  }
+  for (const _ of [1, 2]) await session.query("checkpoint", LONG_STATEMENT_MS);
+}
+
+/** Freezes the process with a title as soon as it is there, and returns its PID. */
+export async function freezeTitled(
+  node: PgNode,
+  title: RegExp,
+): Promise<number> {
+  const pid = await until(
+    () =>
+      node.processes().find((pid) => title.test(commandLineOf(pid) ?? "")) ??
+        null,
+    { what: `node ${node.id} has a process ${title}`, longestPauseMs: 1 },
+  );
+  signalPid(pid, "SIGSTOP");
+  return pid;
+}
+
+/** Waits until the leader gives one of these findings, and returns its text. */
+export function untilFinding(
+  cluster: PgCluster,
+  code: RegExp,
+): Promise<string> {
+  return until(
+    async () =>
+      (await cluster.explain()).findings.find((one) => code.test(one.code))
+        ?.text ?? null,
+    { what: `the leader finds ${code}` },
+  );
+}
+
+/** Waits until a member reports a trouble, and returns it. */
+export function untilTrouble(
+  cluster: PgCluster,
+  { id }: PgNode,
+  pattern: RegExp,
+): Promise<string> {
+  return until(async () => {
+    const trouble = (await cluster.view()).members.find((one) =>
+      one.id === id
+    )?.trouble ?? "";
+    return pattern.test(trouble) ? trouble : null;
+  }, { what: `node ${id} reports ${pattern}` });
+}
+
+/** Returns the two standbys of a cluster of three. */
+export async function bothStandbys(
+  cluster: PgCluster,
+): Promise<[PgNode, PgNode]> {
+  const [a, b] = await cluster.standbys();
+  return [present(a, "a standby"), present(b, "a second standby")];
+}
+
+/** Waits for writes, and prints how long there were none since a fault. The figure decides nothing. */
+export async function reportGap(
+  ledger: Ledger,
+  sinceMs: number,
+  what: string,
+): Promise<void> {
+  await ledger.untilAcknowledged(3);
+  const ends = ledger.rows().filter(({ outcome, endMs }) =>
+    outcome === "acknowledged" && endMs > sinceMs
+  ).map(({ endMs }) => endMs);
+  const gapMs = ends.reduce(
+    (longest, endMs, at) =>
+      Math.max(longest, endMs - (ends[at - 1] ?? sinceMs)),
+    0,
+  );
+  await Deno.stdout.write(
+    new TextEncoder().encode(`gap: ${what}: ${Math.round(gapMs)} ms\n`),
+  );
+}
+
+/** Proxies in front of the PostgreSQL ports that the members use. Clients go around them. */
+export class PortProxies implements AsyncDisposable {
+  readonly #byId = new Map<number, CutProxy>();
+
+  /** For the option `advertise` of a cluster. */
+  readonly advertise = (id: number, listen: string): string =>
+    this.#byId.getOrInsertComputed(id, () => new CutProxy(listen)).address;
+
+  /** Drops all packets between the members and one node's PostgreSQL. */
+  cut({ id }: PgNode): void {
+    this.#byId.get(id)?.toNode.cut();
+    this.#byId.get(id)?.fromNode.cut();
+  }
+
+  heal(): void {
+    for (const { toNode, fromNode } of this.#byId.values()) {
+      toNode.heal();
+      fromNode.heal();
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const proxy of this.#byId.values()) await proxy[Symbol.asyncDispose]();
+  }
+}
+
+/** Defines a test of a cluster with the default timeouts, under write load. No acknowledged row may be lost. */
+export function testUnderLoad(
+  name: string,
+  options: PgClusterOptions,
+  run: (blow: FaultUnderLoad) => Promise<void>,
+): void {
+  Deno.test(
+    name,
+    () => withPgCluster(options, (cluster) => underLoad(cluster, run, "light")),
+  );
+}

@@ -1,0 +1,196 @@
+import { damageWal } from "../../../cli/stand/mod.ts";
+import {
+  assertEquals,
+  assertMatch,
+  assertNotEquals,
+  assertNotMatch,
+  assertStringIncludes,
+} from "@std/assert";
+import { parseLsn } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/until.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/cluster.ts";
+import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
+import {
+  bothStandbys,
+  freezeTitled,
+  testUnderLoad,
+  untilFinding,
+  untilTrouble,
+  valueOn,
+  walEndOf,
+} from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { signalPid } from "../../kits/postgres/processes.ts";
+import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
+
+/** Returns a position, after which so many more rows are acknowledged. */
+async function positionBeforeRows(
+  { ledger, reign: { primary } }: FaultUnderLoad,
+): Promise<number> {
+  await primary.query("checkpoint");
+  await ledger.untilAcknowledged(5);
+  const lsn = await walEndOf(primary);
+  await ledger.untilAcknowledged(30);
+  return lsn;
+}
+
+async function untilFlushedBeyond(
+  cluster: PgCluster,
+  lsn: number,
+): Promise<void> {
+  await until(async () => {
+    const { flushed } = await cluster.explain();
+    return (parseLsn(flushed?.lsn ?? "") ?? 0) > lsn || null;
+  }, { what: "the flushed position is committed" });
+}
+
+testUnderLoad(
+  "R38: a bad sector in the primary's WAL loses nothing, although the standbys are slow to start",
+  {},
+  async (blow) => {
+    const { cluster, reign: { primary, epoch } } = blow;
+    const standbys = await cluster.standbys();
+    const lsn = await positionBeforeRows(blow);
+    await Promise.all(cluster.nodes.map((node) => node.kill()));
+    await damageWal(primary.dataDir, lsn);
+    const frozen = Promise.all(
+      standbys.map((node) => freezeTitled(node, /: startup/)),
+    );
+    for (const node of cluster.nodes) node.restart();
+    const pids = await frozen;
+    await until(
+      async () => await valueOn(primary, "select 1") === "1" || null,
+      { what: "the old primary has recovered" },
+    );
+    await untilFinding(cluster, /^(recovery|fine)$/);
+    for (const pid of pids) signalPid(pid, "SIGCONT");
+    assertNotEquals((await cluster.opened(epoch)).primary, primary);
+    await cluster.settled();
+    assertMatch(
+      await runCtl(cluster, "history"),
+      new RegExp(
+        `Damage in epoch \\d+: The disk of node ${primary.id} has lost WAL`,
+      ),
+    );
+    // Its tables may have changes that its WAL no longer describes.
+    assertMatch(primary.agent.process().output(), /Cloned from/);
+  },
+);
+
+testUnderLoad(
+  "R38: if the only copy with all commits is down, the others wait for it and say what they have",
+  {},
+  async (blow) => {
+    const { cluster, reign: { primary, epoch } } = blow;
+    const [behind, good] = await bothStandbys(cluster);
+    await behind.kill();
+    const lsn = await positionBeforeRows(blow);
+    await untilFlushedBeyond(cluster, lsn + 1024);
+    await Promise.all([primary.kill(), good.kill()]);
+    await damageWal(primary.dataDir, lsn);
+    primary.restart();
+    behind.restart();
+    const text = await untilFinding(cluster, /^wal_lost$/);
+    assertStringIncludes(text, `node ${primary.id} has WAL up to`);
+    assertStringIncludes(text, `Start node ${good.id}`);
+    assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
+    good.restart();
+    assertEquals((await cluster.opened(epoch)).primary, good);
+  },
+);
+
+Deno.test("R38: a standby that has what its primary lost is kept, and can be made the primary", () =>
+  withPgCluster(
+    { flags: { "cluster-synchronous-mode": "off" }, settle: false },
+    async (cluster) => {
+      const streaming = (): Promise<unknown> =>
+        until(async () => {
+          const { members } = await cluster.view();
+          return members.filter(({ state }) => state === "streaming").length ===
+              2 || null;
+        }, { what: "both standbys stream" });
+      await streaming();
+      const { primary, epoch } = await cluster.opened();
+      const [behind, good] = await bothStandbys(cluster);
+      await behind.kill();
+      await primary.query("create table sold (n int)");
+      await primary.query("checkpoint");
+      const lsn = await walEndOf(primary);
+      await primary.query("insert into sold select generate_series(1, 1000)");
+      const count = "select count(*) from sold";
+      await until(async () => await valueOn(good, count) === "1000" || null, {
+        what: "it has the rows",
+      });
+      await Promise.all([primary.kill(), good.kill()]);
+      await damageWal(primary.dataDir, lsn);
+      primary.restart();
+      behind.restart();
+      assertEquals(
+        await valueOn((await cluster.opened(epoch)).primary, count),
+        "0",
+      );
+      good.restart();
+      await untilTrouble(
+        cluster,
+        good,
+        /may exist only here.*pgraft ctl reinit/,
+      );
+      assertEquals(await valueOn(good, count), "1000");
+      assertEquals((await tryCtl(cluster, "health")).code, 1);
+      assertMatch(
+        (await tryCtl(cluster, `failover ${good.id} --yes`)).err,
+        /would give up all commits/,
+      );
+      await runCtl(cluster, `failover ${good.id} --allow-data-loss --yes`);
+      await streaming();
+      assertEquals((await cluster.opened()).primary, good);
+      assertEquals(await valueOn(good, count), "1000");
+      assertMatch(await runCtl(cluster, "history"), /Possibly lost in epoch/);
+    },
+  ));
+
+for (const who of ["primary", "standby"]) {
+  testUnderLoad(
+    `R38: a ${who} whose disk is set back to an old snapshot costs no commit`,
+    {},
+    async ({ cluster, ledger, reign }) => {
+      const node = who === "primary"
+        ? reign.primary
+        : (await bothStandbys(cluster))[0];
+      const { directory } = node.agent;
+      await node.kill();
+      await new Deno.Command("cp", {
+        args: ["-a", directory, `${directory}.snapshot`],
+      }).output();
+      node.restart();
+      await cluster.settled();
+      if ((await cluster.opened()).primary !== reign.primary) {
+        await runCtl(cluster, `switchover ${reign.primary.id} --yes`);
+      }
+      await cluster.settled();
+      await ledger.untilAcknowledged(50);
+      await node.kill();
+      await Deno.remove(directory, { recursive: true });
+      await Deno.rename(`${directory}.snapshot`, directory);
+      node.restart();
+      await ledger.untilAcknowledged(10);
+      await until(() => node.postmaster(), { what: "it runs again" });
+    },
+  );
+}
+
+testUnderLoad(
+  "R38: WAL that a failover discards is no loss, and no warning",
+  {},
+  async (blow) => {
+    const { cluster, reign: { primary, epoch } } = blow;
+    await killWithUnreplicatedWal(blow, 3);
+    await cluster.opened(epoch);
+    primary.restart();
+    await cluster.settled();
+    const history = await runCtl(cluster, "history");
+    assertMatch(history, /Discarded, never acknowledged, in epoch/);
+    assertNotMatch(history, /Possibly lost/);
+    assertNotMatch(primary.agent.process().output(), /warn.*Discarding/i);
+  },
+);

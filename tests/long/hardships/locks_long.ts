@@ -1,0 +1,135 @@
+import { assert, assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/until.ts";
+import {
+  LONG_STATEMENT_MS,
+  reportGap,
+  testUnderLoad,
+  untilTrouble,
+} from "../../kits/postgres/hardship_kit.ts";
+import type { PgNode } from "../../kits/postgres/node.ts";
+import type { WireConnection } from "../../kits/postgres/wire.ts";
+
+/** The catalogs that a login or a first statement reads, beside the shared ones. */
+const LOGIN_CATALOGS = [
+  "pg_class",
+  "pg_attribute",
+  "pg_index",
+  "pg_am",
+  "pg_opclass",
+  "pg_amproc",
+  "pg_namespace",
+  "pg_type",
+  "pg_proc",
+  "pg_operator",
+  "pg_rewrite",
+  "pg_event_trigger",
+];
+
+async function catalogsOf(primary: PgNode): Promise<string[]> {
+  const { rows } = await primary.query(
+    "select relname from pg_class where relisshared and relkind = 'r' order by 1",
+  );
+  return [...rows.map(([name]) => name ?? ""), ...LOGIN_CATALOGS];
+}
+
+/** Begins a transaction with a statement, and returns when every standby has replayed its locks. */
+async function holdLock(
+  primary: PgNode,
+  statement: string,
+  database = "postgres",
+): Promise<WireConnection> {
+  const session = await primary.connect(database);
+  await session.query(`begin; ${statement}`);
+  const lsn = (await session.query("select pg_switch_wal()")).rows[0]?.[0];
+  await until(async () => {
+    const { rows } = await session.query(
+      `select pg_stat_clear_snapshot(); select bool_and(replay_lsn >= '${lsn}') from pg_stat_replication`,
+    );
+    return rows[0]?.[0] === "t" || null;
+  }, { what: "the standbys have replayed the lock" });
+  return session;
+}
+
+testUnderLoad(
+  "R37: a catalog that is locked for 30 s causes no failover",
+  {},
+  async ({ cluster, reign }) => {
+    using session = await holdLock(reign.primary, "reindex table pg_authid");
+    await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
+    const before = reign.primary.processes().length;
+    await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
+    // Logins that wait for the lock must not use up the connection slots.
+    assert(reign.primary.processes().length < before + 10);
+    await session.query("commit");
+    assertEquals(await cluster.settled(), reign);
+    assertEquals((await cluster.history()).length, 1);
+  },
+);
+
+testUnderLoad(
+  "R37: no lock on any catalog that a login reads deposes the primary",
+  { flags: { "cluster-stall-timeout": "1s" } },
+  async ({ cluster, reign }) => {
+    for (const catalog of await catalogsOf(reign.primary)) {
+      using session = await holdLock(reign.primary, `lock table ${catalog}`);
+      await session.query("select pg_sleep(2.5); commit");
+      assertEquals(await cluster.settled(), reign, catalog);
+    }
+  },
+);
+
+testUnderLoad(
+  "R37: a primary that dies with a catalog locked is replaced",
+  {},
+  async ({ cluster, ledger, reign }) => {
+    await reign.primary.query("create database other");
+    const cases = [
+      ...(await catalogsOf(reign.primary)).map((
+        name,
+      ) => [`lock table ${name}`, "postgres"]),
+      ["reindex table pg_authid", "postgres"],
+      ["lock table pg_authid", "other"],
+      ["lock table pg_class, pg_attribute", "other"],
+    ];
+    for (const [statement = "", database] of cases) {
+      const { primary, epoch } = await cluster.settled();
+      using _session = await holdLock(primary, statement, database);
+      const sinceMs = await primary.kill();
+      await cluster.opened(epoch);
+      await reportGap(ledger, sinceMs, `${statement} in ${database}`);
+      primary.restart();
+      assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
+    }
+  },
+);
+
+for (const size of [1, 3]) {
+  testUnderLoad(
+    `R37: ${size} of ${size} nodes lose power with a catalog locked, and come back`,
+    { size },
+    async ({ cluster, reign: { primary, epoch } }) => {
+      using session = await primary.connect();
+      await session.query(
+        "begin; lock table pg_authid, pg_attribute; select pg_switch_wal()",
+      );
+      await Promise.all(cluster.nodes.map((node) => node.kill()));
+      for (const node of cluster.nodes) node.restart();
+      await cluster.opened(epoch);
+    },
+  );
+}
+
+testUnderLoad(
+  "R6, R37: a commit that holds a catalog's lock does not wait for ever for the only standby",
+  { size: 2, witness: true },
+  async ({ cluster, reign }) => {
+    const standby = present((await cluster.standbys())[0], "a standby");
+    using session = await holdLock(reign.primary, "reindex table pg_authid");
+    await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
+    await standby.kill();
+    await session.query("commit");
+    standby.restart();
+    assertEquals(await cluster.settled(), reign);
+  },
+);

@@ -1,0 +1,85 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/until.ts";
+import { withPgCluster } from "../../kits/postgres/cluster.ts";
+import {
+  reportGap,
+  testUnderLoad,
+  untilTrouble,
+  valueOn,
+} from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+
+for (const how of ["stopped", "killed"]) {
+  testUnderLoad(`all nodes that are ${how} at once come back in one epoch`, {
+    flags: { "postgresql-on-stop": "stop" },
+  }, async ({ cluster, ledger }) => {
+    for (const _ of [1, 2, 3]) {
+      const { epoch } = await cluster.settled();
+      await Promise.all(
+        cluster.nodes.map((node) =>
+          how === "killed" ? node.kill() : node.agent.terminate()
+        ),
+      );
+      const sinceMs = performance.now();
+      for (const node of cluster.nodes) node.restart();
+      await reportGap(ledger, sinceMs, `all ${how}, from the start`);
+      assertEquals((await cluster.settled()).epoch, epoch + 1);
+    }
+  });
+}
+
+Deno.test("R15: PostgreSQL starts closed without waiting for a leader", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await Promise.all(cluster.nodes.map((node) => node.kill()));
+    primary.restart();
+    await until(
+      async () =>
+        await valueOn(primary, "select pg_is_in_recovery()") === "t" || null,
+      { what: "it has recovered" },
+    );
+    await assertRejects(() => primary.query("select 1"));
+  }));
+
+testUnderLoad(
+  "a requested restart stays on its node, and the history calls it a restart",
+  {},
+  async ({ cluster, reign }) => {
+    await runCtl(cluster, `restart ${reign.primary.id} --in-place --yes`);
+    assertEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
+    const [{ kind, reason } = {}] = await cluster.history();
+    assertEquals([kind, reason], ["restart", "restart"]);
+  },
+);
+
+Deno.test("a majority that is silent is reported as lost, with the way to recover", () =>
+  withPgCluster({}, async (cluster) => {
+    for (const id of [2, 3]) cluster.node(id).freeze();
+    await until(async () => {
+      const { out } = await tryCtl(cluster, "explain");
+      return /1 of 3 nodes are reached[^]*pgraft recover/.test(out) || null;
+    }, { what: "node 1 names the missing majority" });
+    const { out } = await tryCtl(cluster, "nodes list --json");
+    assertEquals(
+      JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active),
+      [true, false, false],
+    );
+  }));
+
+Deno.test("T40: health fails on a subscription that a failover would cost rows, and its command mends it", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.query(
+      "create subscription orders connection 'host=127.0.0.1 port=1' publication orders with (connect = false)",
+    );
+    await primary.query("alter subscription orders enable");
+    await untilTrouble(cluster, primary, /subscription "orders"/);
+    const { code, out } = await tryCtl(cluster, "health");
+    assertEquals(code, 1);
+    await runCtl(
+      cluster,
+      present(/pgraft ctl (query .*)/.exec(out)?.[1], "a command"),
+    );
+    await runCtl(cluster, "health --wait");
+  }));

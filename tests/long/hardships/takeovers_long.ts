@@ -1,0 +1,89 @@
+import { assert, assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/until.ts";
+import {
+  bothStandbys,
+  testUnderLoad,
+} from "../../kits/postgres/hardship_kit.ts";
+import { signalPid } from "../../kits/postgres/processes.ts";
+
+testUnderLoad(
+  "R19: a promotion that takes two seconds is not aborted",
+  { parameters: { recovery_end_command: "sleep 2" } },
+  async ({ cluster, reign: { primary, epoch } }) => {
+    await primary.kill();
+    assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
+    primary.restart();
+  },
+);
+
+testUnderLoad(
+  "a failover does not depend on how the superuser likes values to be printed",
+  {},
+  async ({ cluster, reign: { primary, epoch } }) => {
+    for (
+      const setting of [
+        "datestyle = 'German'",
+        "intervalstyle = 'iso_8601'",
+        "timezone = 'Asia/Kathmandu'",
+        "bytea_output = 'escape'",
+        "extra_float_digits = -15",
+        "client_encoding = 'LATIN1'",
+      ]
+    ) await primary.query(`alter role postgres set ${setting}`);
+    for (const standby of await bothStandbys(cluster)) {
+      await standby.killAgent();
+      standby.restart();
+    }
+    await cluster.settled();
+    await primary.kill();
+    assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
+    primary.restart();
+  },
+);
+
+testUnderLoad(
+  "R41: a standby that no longer starts is cloned once, and streams again",
+  {},
+  async ({ cluster }) => {
+    const [standby] = await bothStandbys(cluster);
+    const countClones = (): number =>
+      standby.agent.process().output().split("Cloned from").length;
+    const before = countClones();
+    await Deno.remove(join(standby.dataDir, "pg_notify"));
+    signalPid(present(standby.postmaster(), "its postmaster"), "SIGKILL");
+    await until(() => countClones() > before || null, { what: "it is cloned" });
+    await cluster.settled();
+    assertEquals(countClones(), before + 1);
+  },
+);
+
+testUnderLoad(
+  "R37: a standby without a free connection is promoted, and all members open again",
+  {},
+  async ({ cluster, reign: { primary, epoch } }) => {
+    const standbys = await bothStandbys(cluster);
+    using sessions = new DisposableStack();
+    for (const standby of standbys) {
+      // Superusers take the reserved connections too, and those of the agent.
+      const first = sessions.use(await standby.connect());
+      const fill = async (): Promise<void> => {
+        for (;;) sessions.use(await standby.connect());
+      };
+      await fill().catch(() => {});
+      await first.query(
+        "select pg_terminate_backend(pid) from pg_stat_activity where client_port = -1",
+      );
+      await fill().catch(() => {});
+    }
+    await primary.kill();
+    assert((await cluster.opened(epoch)).primary !== primary);
+    sessions.dispose();
+    primary.restart();
+    await cluster.settled();
+    for (const standby of await cluster.standbys()) {
+      await standby.query("select");
+    }
+  },
+);
