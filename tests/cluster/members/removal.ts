@@ -157,7 +157,8 @@ const PASSWORDS: readonly PgTestScenario[] = [
   [
     "every member is given another password",
     async ({ cluster }) => {
-      const old = await Promise.all(cluster.nodes.map(passwordOf));
+      // Only a standby's password file has an entry.
+      const old = await Promise.all((await cluster.standbys()).map(passwordOf));
       for (const node of cluster.nodes) {
         await completeMemberTask(cluster, node, "password");
       }
