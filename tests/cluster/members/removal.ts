@@ -121,7 +121,8 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     await remove(primary, standby);
     standby.restart();
     await untilLogged(standby, /The node was removed/);
-    assertEquals(standby.postmaster(), null);
+    // It has started PostgreSQL, closed, before it heard of a leader (R15).
+    await standby.stopped();
 
     assertMatch((await run("wipe --yes")).text, /is deleted/);
     assertEquals(await isThere(standby.dataDir), false);
