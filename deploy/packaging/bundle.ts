@@ -38,7 +38,8 @@ async function buildCtl(folder: string): Promise<void> {
 /** Writes `pgraft.js`, the files that it reads, and the launcher `pgraft` into a folder. */
 export async function buildBundle(folder: string): Promise<void> {
   const script = join(folder, "pgraft.js");
-  const args = ["bundle", "--minify", "--keep-names", "-o", script, "main.ts"];
+  // Not minified: the minifier inlines a `using` variable that is read once, and so never disposes of it.
+  const args = ["bundle", "--keep-names", "-o", script, "main.ts"];
   await runBuildTool(Deno.execPath(), args);
   await Deno.chmod(folder, 0o755);
   await Deno.chmod(script, 0o644);

@@ -218,7 +218,7 @@ async function bundleProgram(directory: string): Promise<string> {
   const folder = join(directory, "bundle");
   const path = join(folder, "pgraft.js");
   const { success, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "--minify", "--keep-names", "-o", path, "main.ts"],
+    args: ["bundle", "--keep-names", "-o", path, "main.ts"],
     cwd: REPOSITORY_ROOT,
   }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
