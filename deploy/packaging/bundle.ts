@@ -23,7 +23,6 @@ async function buildCtl(folder: string): Promise<void> {
   await removeIfThere(folder);
   await runBuildTool(Deno.execPath(), [
     "bundle",
-    "--minify",
     "--code-splitting",
     "--outdir",
     folder,
