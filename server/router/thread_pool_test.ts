@@ -1,7 +1,8 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import type { LoopSettings, ThreadCommand } from "./loop/mod.ts";
 import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
 import { longTest } from "../../tests/kits/long.ts";
+import { until } from "../../tests/kits/nodes/until.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
@@ -28,9 +29,11 @@ function countFiles(): number {
   return [...Deno.readDirSync("/proc/self/fd")].length;
 }
 
-function assertKept(before: number): void {
-  const count = countFiles();
-  assert(count < before + ROUNDS, `${before} files, then ${count}`);
+/** Deno closes a worker's own files some time after its end. */
+async function untilFilesClosed(before: number): Promise<void> {
+  await until(() => countFiles() < before + ROUNDS || null, {
+    what: `about ${before} files are open again`,
+  });
 }
 
 /** Runs a test with a crew of two threads, each of which has clients that have said nothing yet. */
@@ -86,7 +89,7 @@ Deno.test("a crew ends as a whole where one of its threads fails, and says why",
       await assertAllEnded(clients);
     });
   }
-  assertKept(before);
+  await untilFilesClosed(before);
 });
 
 longTest(
@@ -100,6 +103,6 @@ longTest(
         await assertAllEnded(clients);
       });
     }
-    assertKept(before);
+    await untilFilesClosed(before);
   },
 );
