@@ -139,6 +139,8 @@ export interface AgentReport {
   readonly position: Position | null;
   /** Set while PostgreSQL is stopped after a primary's clean shutdown. */
   readonly isShutDown?: true;
+  /** Set while a standby is closed to clients, which it may be although it streams. */
+  readonly isClosed?: true;
   /** Set if the copy is kept as it is, because it has WAL that its primary had lost (R38). */
   readonly isKept?: true;
   /** Set once the agent has begun to shut down, together with PostgreSQL or not. */

@@ -67,6 +67,7 @@ export function reportOf(
     sealed: isOut ? phase.epoch : 0,
     position: positionOfView(state, view),
     ...isShutDown(view) && { isShutDown: true },
+    ...isClosedStandby(view) && { isClosed: true },
     ...step.kind === "keep" && { isKept: true },
     ...saved.epoch > 0 ? { followed: saved.followed } : {},
     timeline: timelineOf(view),
@@ -155,6 +156,10 @@ function positionOfView(
   if (isUngrantedTimeline(state, view, server.timeline)) return null;
   const lsn = server.kind === "standby" ? server.endLsn : server.flushLsn;
   return positionOf(state, saved.epoch, lsn);
+}
+
+function isClosedStandby({ server, rendered: { hba } }: LocalView): boolean {
+  return server.kind === "standby" && (hba === "closed" || hba === "closing");
 }
 
 function timelineOf({ server, data }: LocalView): number {

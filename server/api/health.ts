@@ -110,18 +110,21 @@ export function notReadyReason(context: NodeContext): string | null {
  */
 export function postgresNotReadyReason(
   report:
-    | Pick<AgentReport, "state" | "primary" | "loginsRefused">
+    | Pick<AgentReport, "state" | "primary" | "loginsRefused" | "isClosed">
     | "not started"
     | null,
 ): string | null {
   if (report === null) return null;
   if (report === "not started") return "PostgreSQL has not started yet";
-  const { state, primary, loginsRefused } = report;
+  const { state, primary, loginsRefused, isClosed } = report;
   if (primary !== null && !primary.open) {
     return "PostgreSQL is the primary and closed to clients";
   }
   if (loginsRefused !== undefined) {
     return NO_LOGINS;
+  }
+  if (state === "streaming" && isClosed) {
+    return "PostgreSQL streams, and is still closed to clients";
   }
   if (primary !== null || state === "streaming") return null;
   return `PostgreSQL is ${state}; pgraft ctl status says more`;

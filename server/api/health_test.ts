@@ -78,6 +78,7 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
     [{ ...standby, state: "cloning" }, /is cloning; pgraft ctl status says/],
     [{ ...standby, state: "starting" }, /is starting; /],
     [primary(false), /closed to clients/],
+    [{ ...standby, state: "streaming", isClosed: true }, /closed to clients/],
     [{ ...standby, state: "streaming", loginsRefused: "a" }, /^No client can/],
   ];
   for (const [report, reason] of reasons) {

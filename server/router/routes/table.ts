@@ -233,10 +233,10 @@ function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
 }
 
 function mayRead(
-  { role, state, following, replayLsn }: AgentReport,
+  { role, state, following, replayLsn, isClosed }: AgentReport,
   epoch: Epoch,
   leastLsn: number,
 ): boolean {
-  return role === "standby" && state === "streaming" &&
+  return role === "standby" && state === "streaming" && !isClosed &&
     following?.epoch === epoch && following.streaming && replayLsn >= leastLsn;
 }

@@ -121,6 +121,15 @@ const REPORTS: readonly (readonly [string, Observations, unknown[]])[] = [
     [4, 1, [], 1, [2, 3]],
   ],
   [
+    "a standby streams, and is still closed",
+    reportsByMember(
+      [1, routedPrimaryReport(1, 4)],
+      [2, routedStandbyReport(2, 4, { isClosed: true })],
+      [3, routedStandbyReport(3, 4)],
+    ),
+    [4, 1, [3], 1, [2, 3]],
+  ],
+  [
     "a standby's agent is silent",
     reportsByMember(
       [1, routedPrimaryReport(1, 4)],
