@@ -162,16 +162,17 @@ function notBelieved(): RewindResult {
 /**
  * pg_rewind keeps the old timeline's segment at the fork, with the records that it has just undone. If the source has
  * removed the new timeline's file of that segment, recovery would fall back on the old one, and replay them (T42).
+ * Returns false if the fork is not known.
  */
 async function eraseDivergedWal(
   dataDir: string,
   said: string,
   segmentBytes: number,
-): Promise<void> {
+): Promise<boolean> {
   const [, at = "", timeline] =
     /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
   const forkLsn = parseLsn(at);
-  if (forkLsn === null) return;
+  if (forkLsn === null) return false;
   const segment = segmentOf(forkLsn, segmentBytes);
   const first = walSegmentName(Number(timeline), segment, segmentBytes);
   const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
@@ -182,6 +183,7 @@ async function eraseDivergedWal(
     await Deno.truncate(path, segmentBytes);
     await syncPath(path);
   }
+  return true;
 }
 
 async function change(
@@ -195,8 +197,10 @@ async function change(
   await writeDurably(marker, control);
   const { code, said } = await run(context, options, []);
   if (code !== 0) return { kind: "failed", why: faultLines(said) };
-  await eraseDivergedWal(dataDir, said, segmentBytes);
   const isNeeded = !/no rewind required/.test(said);
+  if (isNeeded && !await eraseDivergedWal(dataDir, said, segmentBytes)) {
+    return { kind: "failed", why: "pg_rewind did not say where the WAL forks" };
+  }
   await writeClosedFiles(context, dataDir);
   await writeStandbySignal(dataDir);
   await removeIfThere(marker);

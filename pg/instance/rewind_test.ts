@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { listNames } from "../../base/mod.ts";
 import {
   following,
   hasReplayedAll,
@@ -14,6 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { segmentOf, segmentOfName } from "./wal_segments.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 
@@ -100,6 +102,36 @@ testRewind(
       assertEquals(lost?.commits, 2);
       assert((lost?.bytes ?? 0) > 0);
       await assertRewinds(pair);
+    }),
+);
+
+testRewind(
+  "rewind() leaves none of the WAL that it has undone, even if the source has removed the fork's segment (T42)",
+  () =>
+    withKit(async (kit) => {
+      const { old, next, switchLsn } = await diverge(kit, (old) =>
+        writeRow(old, 3));
+      for (const _ of [1, 2, 3]) {
+        await next.instance.query("select pg_switch_wal()", [], LIMIT);
+        await next.instance.checkpoint(LIMIT);
+      }
+      // As a checkpoint does when no slot keeps them.
+      const files = (await listNames(`${next.dataDir}/pg_wal`)).filter((name) =>
+        /^[0-9A-F]{24}$/.test(name) &&
+        segmentOfName(name, 1 << 20) <= segmentOf(switchLsn, 1 << 20)
+      );
+      for (const name of files) {
+        await Deno.remove(`${next.dataDir}/pg_wal/${name}`);
+      }
+      const source = sourceOf(next);
+      assertEquals(
+        await old.instance.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS }),
+        { kind: "done" },
+      );
+      assertEquals(
+        (await old.instance.countDiscardedWal(switchLsn))?.commits ?? 0,
+        0,
+      );
     }),
 );
 
