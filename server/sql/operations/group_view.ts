@@ -1,9 +1,8 @@
-import { raftStatus } from "../../api/mod.ts";
+import { isReachable, raftStatus } from "../../api/mod.ts";
 import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
 import { requireBridgeHa } from "./failover.ts";
 import {
-  isMemberReachable,
   knownLeaderId,
   memberDisplayName,
   raftStateName,
@@ -21,7 +20,7 @@ function formation(context: BridgeContext): unknown {
     num_nodes: members.length,
     voters: members.filter(({ role }) => role !== "learner").length,
     reachable_nodes: members.filter((one) =>
-      isMemberReachable(context, one)
+      isReachable(context.node, one)
     ).length,
     has_quorum: knownLeaderId(context) !== 0,
   }];
@@ -55,7 +54,7 @@ function network(context: BridgeContext): unknown {
       node_id: member.id,
       name: memberDisplayName(context, member.id),
       address: member.address,
-      is_reached: isMemberReachable(context, member),
+      is_reached: isReachable(context.node, member),
       sending: link?.sending ?? false,
       receiving: link?.receiving ?? false,
       rtt_ms: link?.rttMs ?? null,

@@ -1,8 +1,8 @@
-import { notReadyReason, raftStatus } from "../../api/mod.ts";
+import { isReachable, notReadyReason, raftStatus } from "../../api/mod.ts";
 import { requireBooleanArgument } from "../arguments.ts";
 import type { BridgeContext, BridgeOperation } from "../context.ts";
 import { isoTime } from "../iso_time.ts";
-import { isMemberReachable, uptimeSeconds } from "./state.ts";
+import { uptimeSeconds } from "./state.ts";
 
 function clusterHealth(context: BridgeContext): string {
   const { health } = context;
@@ -58,7 +58,7 @@ function quorum(context: BridgeContext): string {
     has_quorum: leaderId !== 0,
     voters: voters.length,
     required: Math.floor(voters.length / 2) + 1,
-    reachable: voters.filter((one) => isMemberReachable(context, one)).length,
+    reachable: voters.filter((one) => isReachable(context.node, one)).length,
     leader_id: leaderId,
   });
 }

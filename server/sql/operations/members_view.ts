@@ -1,10 +1,6 @@
-import { clusterToJson, raftStatus } from "../../api/mod.ts";
+import { clusterToJson, isReachable, raftStatus } from "../../api/mod.ts";
 import type { BridgeContext, BridgeOperation } from "../context.ts";
-import {
-  isMemberReachable,
-  memberDisplayName,
-  uptimeSeconds,
-} from "./state.ts";
+import { memberDisplayName, uptimeSeconds } from "./state.ts";
 
 function url(scheme: string, address: string): string {
   return address === "" ? "" : `${scheme}://${address}`;
@@ -23,7 +19,7 @@ function memberList(context: BridgeContext): unknown {
     clientURLs: url(api, apiOf(context, member.id)),
     status: member.id === leaderId
       ? "leader"
-      : isMemberReachable(context, member)
+      : isReachable(context.node, member)
       ? "follower"
       : "unavailable",
   }));
@@ -48,7 +44,7 @@ function clusterHealth(context: BridgeContext): unknown {
     member: memberDisplayName(context, member.id),
     isLeader: member.id === leaderId,
     isLearner: member.role === "learner",
-    health: isMemberReachable(context, member),
+    health: isReachable(context.node, member),
   }));
 }
 

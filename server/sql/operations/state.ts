@@ -58,14 +58,6 @@ export function uptimeSeconds({ node }: BridgeContext): number {
   return Math.round((node.nowMs() - node.startedAtMs) / 1000);
 }
 
-/** Whether a member is reachable, as far as this node knows. */
-export function isMemberReachable(
-  { node }: BridgeContext,
-  member: MemberStatus,
-): boolean {
-  return isReachable(node, member);
-}
-
 /** A member's name. */
 export function memberDisplayName({ node }: BridgeContext, id: number): string {
   return node.machine.members().get(id)?.name ?? `node${id}`;
@@ -145,7 +137,7 @@ function clusterState(context: BridgeContext): Record<string, unknown> {
 
 function memberState(context: BridgeContext, member: MemberStatus): string {
   if (member.id === knownLeaderId(context)) return "leader";
-  if (!isMemberReachable(context, member)) return "unavailable";
+  if (!isReachable(context.node, member)) return "unavailable";
   return member.role === "learner" ? "learner" : "follower";
 }
 
@@ -188,7 +180,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
         id: member.id,
         name: memberDisplayName(context, member.id),
         address: member.address,
-        active: isMemberReachable(context, member),
+        active: isReachable(context.node, member),
       })),
     ),
   pgraft_get_node_info: (context) => {
