@@ -36,6 +36,16 @@ function unlessHung(machines: StandMachine[]): StandMachine[] {
   return machines;
 }
 
+/** A command that does the same to each named machine, all at once. */
+function onEach(
+  act: (machine: StandMachine, stand: Stand) => Promise<void>,
+): StandCommand["run"] {
+  return (stand, words) =>
+    Promise.all(
+      unlessHung(machinesNamed(stand, words)).map((one) => act(one, stand)),
+    );
+}
+
 function start({ node }: StandMachine): void {
   if (node.pid() === null) node.start();
 }
@@ -138,14 +148,14 @@ async function replaceDirectory(source: string, target: string): Promise<void> {
 }
 
 async function takeSnapshot(
-  stand: Stand,
   machine: StandMachine,
+  stand: Stand,
 ): Promise<void> {
   await killMachine(machine);
   await replaceDirectory(machine.directory, snapshotOf(stand, machine));
 }
 
-async function rollBack(stand: Stand, machine: StandMachine): Promise<void> {
+async function rollBack(machine: StandMachine, stand: Stand): Promise<void> {
   const snapshot = snapshotOf(stand, machine);
   if (!await pathExists(snapshot)) {
     throw new StandRefusal(`Type snapshot ${machine.id} first`);
@@ -203,8 +213,7 @@ export const MACHINE_COMMANDS: readonly StandCommand[] = [
     names: ["poweroff"],
     usage: "[NODES]",
     help: "Kill, and lose what was not synced",
-    run: (stand, words) =>
-      Promise.all(unlessHung(machinesNamed(stand, words)).map(cutPower)),
+    run: onEach(cutPower),
   },
   {
     names: ["wipe"],
@@ -216,30 +225,19 @@ export const MACHINE_COMMANDS: readonly StandCommand[] = [
     names: ["damage"],
     usage: "[NODES]",
     help: "Kill, and zero a sector of recent WAL",
-    run: (stand, words) =>
-      Promise.all(unlessHung(machinesNamed(stand, words)).map(damage)),
+    run: onEach(damage),
   },
   {
     names: ["snapshot"],
     usage: "[NODES]",
     help: "Kill, and keep a copy of the disk",
-    run: (stand, words) =>
-      Promise.all(
-        unlessHung(machinesNamed(stand, words)).map((one) =>
-          takeSnapshot(stand, one)
-        ),
-      ),
+    run: onEach(takeSnapshot),
   },
   {
     names: ["rollback"],
     usage: "[NODES]",
     help: "Kill, and put that copy back",
-    run: (stand, words) =>
-      Promise.all(
-        unlessHung(machinesNamed(stand, words)).map((one) =>
-          rollBack(stand, one)
-        ),
-      ),
+    run: onEach(rollBack),
   },
   {
     names: ["disk"],
