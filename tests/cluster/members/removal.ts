@@ -75,6 +75,8 @@ const REMOVED: PgTestScenario = [
     assert(standby);
     const stolen = await passwordOf(standby);
     assertEquals(await askForFile(primary, stolen), "t");
+    // A request that goes to a frozen leader has an unknown outcome, which is not the subject here.
+    await cluster.lead(primary.agent);
     // It does not hear that it is removed, and its server does not care.
     standby.agent.freeze();
     const { id } = standby;
