@@ -172,7 +172,11 @@ export async function stopRaftNode(
     return;
   }
   const stopped = reason ?? new RaftError("stopped", STOPPED_MESSAGE);
-  node.phase = { kind: "stopped", reason: stopped };
+  node.phase = {
+    kind: "stopped",
+    reason: stopped,
+    driver: phase.kind === "running" ? phase.driver : null,
+  };
   stopping.abort();
   if (phase.kind === "running") {
     phase.loop.stop();
@@ -183,7 +187,6 @@ export async function stopRaftNode(
   } finally {
     // Release the store's lock even if the transport fails to stop.
     if (phase.kind !== "new") await options.store.close();
-    // Listeners call status(), which throws on a stopped node. `stopped` reports the stop instead.
     node.listeners.clear();
     ended.resolve(reason);
   }

@@ -27,7 +27,12 @@ export type RaftNodePhase =
     readonly loop: DriverLoop;
     readonly transport: RaftTransport;
   }
-  | { readonly kind: "stopped"; readonly reason: RaftError };
+  | {
+    readonly kind: "stopped";
+    readonly reason: RaftError;
+    /** Null if it never ran. */
+    readonly driver: Driver | null;
+  };
 
 /** The state of a server. */
 export interface RaftNodeState {
@@ -80,4 +85,10 @@ export function withLeaderHint({ core }: Driver, error: RaftError): RaftError {
   const address = memberOf(configuration, core.leaderId)?.address ?? "";
   const leader = { id: core.leaderId, address };
   return new RaftError(error.code, error.message, { leader, cause: error });
+}
+
+/** A failing disk stops a node at any moment, so its last state stays readable. */
+export function observedDriver(node: RaftNodeState): Driver {
+  const { phase } = node;
+  return phase.kind === "stopped" && phase.driver || runningDriver(node);
 }

@@ -1,4 +1,5 @@
 import { enqueueInput, snapshotNow } from "../driver/mod.ts";
+import { RaftError } from "../errors.ts";
 import {
   changeMembership,
   proposeRaftOperation,
@@ -12,15 +13,15 @@ import {
   startRaftNode,
   stopRaftNode,
 } from "./lifecycle.ts";
-import { RaftError } from "../errors.ts";
 import { validateNewMember } from "./members.ts";
 import {
   createRaftNodeState,
+  observedDriver,
   type RaftNodeState,
   runningDriver,
 } from "./node.ts";
-import { tuneRaftNode } from "./tune.ts";
 import { leadershipOf, raftStatusOf } from "./status.ts";
+import { tuneRaftNode } from "./tune.ts";
 import type { RaftServer, RaftServerOptions, StopOptions } from "./types.ts";
 
 /**
@@ -74,9 +75,9 @@ export function createRaftServer(options: RaftServerOptions): RaftServer {
     takeSnapshot: () => snapshotNow(runningDriver(node)),
     tune: (tuning) => tuneRaftNode(node, tuning),
     readLog: (from, limit) => readLog(node, from, limit),
-    status: () => raftStatusOf(runningDriver(node)),
-    term: () => runningDriver(node).core.term,
-    leadership: () => leadershipOf(runningDriver(node)),
+    status: () => raftStatusOf(observedDriver(node)),
+    term: () => observedDriver(node).core.term,
+    leadership: () => leadershipOf(observedDriver(node)),
     onChange(listener): () => void {
       node.listeners.add(listener);
       return () => void node.listeners.delete(listener);

@@ -219,7 +219,7 @@ export interface RaftServer {
   tune(tuning: RaftTuning): void;
   /** Entries of the log that are still in memory, committed ones only. */
   readLog(from: Index, limit: number): readonly Entry[];
-  /** This node's state. */
+  /** This node's state; once it has stopped, its last. */
   status(): RaftStatus;
   /** The current term; cheaper than the full status. */
   term(): Term;
