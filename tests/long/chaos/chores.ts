@@ -11,6 +11,8 @@ export interface Chore {
   readonly port: number;
   /** The mean time between two runs. */
   readonly everyMs: number;
+  /** How long its session stays after the statements, at most. */
+  readonly holdMs?: number;
   sql(below: (limit: number) => number): string;
 }
 
@@ -61,10 +63,10 @@ export function dailyChores(megabytes: number): Chore[] {
       // Its snapshot conflicts with the replay of vacuum, and its lock with that of TRUNCATE.
       port: readOnly,
       everyMs: 5000,
-      sql: (below) =>
-        `begin isolation level repeatable read; select count(*) from notes; select pg_sleep(${
-          below(REPORT_SECONDS)
-        }); commit`,
+      // The client does the waiting: pg_sleep would last an hour longer when the server's clock is set back.
+      holdMs: 1000 * REPORT_SECONDS,
+      sql: () =>
+        "begin isolation level repeatable read; select count(*) from notes",
     },
     { port: readWrite, everyMs: 20_000, sql: () => "truncate notes" },
     {

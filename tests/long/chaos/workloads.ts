@@ -201,6 +201,7 @@ async function runChore(work: Work, chore: Chore): Promise<void> {
   if (work.signal.aborted) return;
   using session = await connect(work.stand, chore.port);
   await session.query(chore.sql(below), CHORE_TIMEOUT_MS);
+  await pause(systemClock(), below(chore.holdMs ?? 1), work.signal);
   work.chores += 1;
 }
 
