@@ -46,6 +46,7 @@ import { reportStopping } from "./report.ts";
 import { reconcileLogin, undoDrift } from "./server_files.ts";
 import { announceShutdown, stopRemovedServer } from "./shutdown.ts";
 import { closeServer } from "./standby_steps.ts";
+import { awaitHeldReaders } from "./stop_server.ts";
 import { retainWal } from "./wal_supply.ts";
 
 /** The interval between reports during a long step. */
@@ -128,6 +129,7 @@ export async function startAgent(options: AgentOptions): Promise<Agent> {
 async function end(agent: AgentState, onStop: "keep" | "stop"): Promise<void> {
   const { instance } = agent.options;
   if (onStop === "stop" && await instance.postmaster()) {
+    await awaitHeldReaders(agent);
     await instance.stop("fast");
   }
   await releaseGuard(agent);

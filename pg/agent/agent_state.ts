@@ -39,6 +39,7 @@ import { createFilesPart, type WithFiles } from "./server_files.ts";
 import { loadServerFiles } from "./server_files_store.ts";
 import { createUpstreamPart, type WithUpstream } from "./upstream_activity.ts";
 import { createWalSupplyPart, type WithWalSupply } from "./wal_supply.ts";
+import { createUnloggedPart, type WithUnlogged } from "./unlogged.ts";
 
 /**
  * The agent's in-memory state. Each part has one owner: the file that declares its `With…` interface. Only the owner
@@ -69,6 +70,7 @@ export type AgentState =
   & WithReplay
   & WithReports
   & WithSince
+  & WithUnlogged
   & WithUpstream
   & WithWalSupply;
 
@@ -110,6 +112,7 @@ export async function loadAgentState(
     logicalSlots: createLogicalSlotsPart(nowMs),
     maintenance: createMaintenancePart(nowMs),
     memberTask: createMemberTaskPart(),
+    unlogged: createUnloggedPart(),
     walSupply: createWalSupplyPart(nowMs),
   };
 }

@@ -1,6 +1,7 @@
 import { formatLsn } from "../../base/mod.ts";
 import {
   type CommandResult,
+  continuesTimeline,
   type Epoch,
   grantOf,
   newestRule,
@@ -8,7 +9,8 @@ import {
 } from "../cluster/mod.ts";
 import { UNGRANTED } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { commitBarrier, recordDataEpoch } from "./primary_steps.ts";
+import { recordDataEpoch } from "./durable_state_store.ts";
+import { commitBarrier } from "./primary_steps.ts";
 import { recordRendered, updateServerFiles } from "./server_files.ts";
 
 /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
@@ -53,11 +55,14 @@ export async function announcePromotion(
 ): Promise<void> {
   const { instance, ports, id } = agent.options;
   const { incarnation } = agent.durable.saved;
-  const history = await instance.history(timeline);
+  const grant = grantOf(ports.state(), epoch);
+  const history = grant && continuesTimeline(ports.state(), grant)
+    ? { switchLsn: grant.startLsn }
+    : await instance.history(timeline);
   if (!history || incarnation === null) {
     throw new Error(`There is no history of timeline ${timeline}`);
   }
-  if (history.switchLsn < (grantOf(ports.state(), epoch)?.startLsn ?? 0)) {
+  if (history.switchLsn < (grant?.startLsn ?? 0)) {
     await recordDataEpoch(agent, UNGRANTED);
     throw new Error(
       `Recovery ended at ${

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import type { Epoch } from "../cluster/mod.ts";
 import {
   type DurableState,
   EMPTY_DURABLE_STATE,
@@ -64,4 +65,15 @@ export async function updateDurableState(
   });
   agent.durable.saving = saving.catch(() => {});
   await saving;
+}
+
+/** Saves the data's epoch before any WAL of that epoch is written. */
+export async function recordDataEpoch(
+  agent: WithDurable,
+  epoch: Epoch,
+): Promise<void> {
+  await updateDurableState(agent, {
+    epoch,
+    pledge: Math.max(agent.durable.saved.pledge, epoch),
+  });
 }

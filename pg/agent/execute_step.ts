@@ -8,6 +8,7 @@ import {
   tryBarrier,
 } from "./announce.ts";
 import { beginCheckpoint } from "./checkpoints.ts";
+import { recordDataEpoch } from "./durable_state_store.ts";
 import {
   beginAdopt,
   beginClone,
@@ -21,7 +22,6 @@ import {
   commitBarrier,
   promoteToTimeline,
   proposeRetireRules,
-  recordDataEpoch,
   setLogins,
 } from "./primary_steps.ts";
 import {
@@ -33,6 +33,7 @@ import {
   pledge,
   recoverFrom,
   setForeignDataAside,
+  startClosedPrimary,
   startClosedStandby,
   unblockReplay,
 } from "./standby_steps.ts";
@@ -69,6 +70,8 @@ export async function executeStep(
       return await stopServer(agent, step.mode, step.why);
     case "start":
       return await startClosedStandby(agent);
+    case "start_primary":
+      return await startClosedPrimary(agent, step.rule);
     case "cut_upstream":
       return await cutUpstream(agent, step.pledge);
     case "follow":

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { ClusterState, Epoch, Timeline } from "../cluster/mod.ts";
+import type { Epoch, Timeline } from "../cluster/mod.ts";
 import {
   configureStart,
   recordConfigFault,
@@ -27,8 +27,8 @@ export function createLoweringPart(): WithLowering["lowering"] {
 }
 
 /**
- * Promotes with lower values of the settings that standbys must match, if so configured and the change of primary was
- * requested. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
+ * Promotes with lower values of the settings that standbys must match, if so configured and this is a
+ * switchover. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
  * epoch are already on disk and bind the restarted server, even if the agent dies meanwhile.
  *
  * @returns Whether it promoted so; otherwise nothing has changed.
@@ -40,7 +40,8 @@ export async function tryPromoteWithLowerLimits(
   const { instance, ports, log } = agent.options;
   const { epoch } = agent.durable.saved;
   if (agent.lowering.failedEpoch === epoch) return false;
-  if (!isAskedFor(ports.state(), epoch)) return false;
+  const record = ports.state().history.find((one) => one.epoch === epoch);
+  if (record?.kind !== "switchover") return false;
   await configureStart(agent);
   const names = await instance.settingsToLower();
   if (names.length === 0) return false;
@@ -68,16 +69,4 @@ export async function tryPromoteWithLowerLimits(
   resetConfigStatus(agent);
   log("info", `Promoted to timeline ${timeline}`);
   return true;
-}
-
-/** A switchover, or a restart of the primary in its place. */
-function isAskedFor(
-  { history, members }: ClusterState,
-  epoch: Epoch,
-): boolean {
-  const record = history.find((one) => one.epoch === epoch);
-  const isRestarting = [...members.values()].some(({ order }) =>
-    order?.kind === "restart" && order.inPlace && order.outcome === null
-  );
-  return record?.kind === "switchover" || isRestarting;
 }

@@ -1,6 +1,5 @@
 import {
   copyOfName,
-  type Epoch,
   grantOf,
   hasCopy,
   isRuleChanging,
@@ -15,7 +14,7 @@ import { InstanceError } from "../instance/mod.ts";
 import type { AgentStep } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { recordBarrier } from "./barrier.ts";
-import { updateDurableState } from "./durable_state_store.ts";
+import { recordDataEpoch } from "./durable_state_store.ts";
 import { holdGuard } from "./guarding.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { tryPromoteWithLowerLimits } from "./lower_limits.ts";
@@ -134,17 +133,6 @@ export async function setLogins(
       ? members
       : agent.postgres.logins.roles,
     users: [],
-  });
-}
-
-/** Saves the data's epoch before any WAL of that epoch is written. */
-export async function recordDataEpoch(
-  agent: AgentState,
-  epoch: Epoch,
-): Promise<void> {
-  await updateDurableState(agent, {
-    epoch,
-    pledge: Math.max(agent.durable.saved.pledge, epoch),
   });
 }
 

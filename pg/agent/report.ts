@@ -7,15 +7,18 @@ import {
 } from "../policy/mod.ts";
 import { type Lateness, latenessAt, PUNCTUAL } from "./lateness.ts";
 import type { WithHba } from "./reconcile_hba.ts";
+import type { WithUnlogged } from "./unlogged.ts";
 
 /** Lateness of at least this much is logged. */
 const STARVED_MS = 400;
 
 /** A report names so many subscriptions at most. */
 const MAX_SUBSCRIPTIONS = 10;
+/** By this time after an opening, every held session has moved or ended. */
+const UNLOGGED_REPORT_MS = 60_000;
 
 /** The reports that this agent has sent. */
-export interface WithReports extends WithHba {
+export interface WithReports extends WithHba, WithUnlogged {
   readonly reports: {
     readonly boot: string;
     sequence: number;
@@ -23,6 +26,7 @@ export interface WithReports extends WithHba {
     /** The last report, when it was last sent, and when PostgreSQL was looked at for it. */
     last: { report: AgentReport; sentAtMs: number; madeAtMs: number } | null;
     isStopping: boolean;
+    serverStop: string | null;
   };
 }
 
@@ -34,6 +38,7 @@ export function createReportsPart(): WithReports["reports"] {
     lateness: PUNCTUAL,
     last: null,
     isStopping: false,
+    serverStop: null,
   };
 }
 
@@ -56,6 +61,7 @@ export function broadcastReport(
     reports: { boot, sequence },
     jobs: { copy },
     hba: { inForce, refused, checkedVersion },
+    unlogged: { report: unlogged },
   } = agent;
   const report = {
     ...reportOf(state, view),
@@ -68,6 +74,7 @@ export function broadcastReport(
     ...(freeBytes ?? 0) >= DISK_ROOM_BYTES && { hasRoom: true },
     ...inForce && { hbaVersion: inForce.version },
     ...refused && { hbaRefusedVersion: checkedVersion ?? 0 },
+    ...unlogged && view.phaseMs < UNLOGGED_REPORT_MS && { unlogged },
     ...agent.loginCheck.result.kind === "full" && { isFull: true },
     boot,
     sequence,
@@ -87,6 +94,7 @@ function send(
     ...report,
     ...lateMs > 0 && { lateMs },
     ...reports.isStopping && { isStopping: true },
+    ...reports.serverStop !== null && { serverStop: reports.serverStop },
     sequence: reports.sequence,
   });
 }
@@ -110,6 +118,12 @@ export function repeatOverdueReport(
 export function reportStopping(agent: WithReports): void {
   agent.reports.isStopping = true;
   repeatOverdueReport(agent, 0);
+}
+
+/** Tells the routers that this standby is about to stop, or that this is over. */
+export function reportServerStop(agent: WithReports, isDue: boolean): void {
+  agent.reports.serverStop = isDue ? crypto.randomUUID() : null;
+  if (isDue) repeatOverdueReport(agent, 0);
 }
 
 /** Records a tick of the agent's timer, which was due so long after the last. */

@@ -1,13 +1,18 @@
-import { messageOf, pause, withTimeout } from "../../base/mod.ts";
-import { currentPrimary, requiredStandbyCount } from "../cluster/mod.ts";
+import { messageOf, pause, pollUntil, withTimeout } from "../../base/mod.ts";
+import {
+  currentPrimary,
+  newestEpoch,
+  requiredStandbyCount,
+} from "../cluster/mod.ts";
 import { isEligible } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
 import { reportAgentStopped } from "./registering.ts";
 import { stopServer } from "./stop_server.ts";
-import { pollAgentCondition } from "./until.ts";
 
-/** How long a shutdown waits for its announcement or switchover. */
+/** How long a shutdown waits for its announcement, and then for the new primary. */
 const LEAVE_TIMEOUT_MS = 1500;
+/** How long a switchover may be prepared. A container gets ten seconds for all of its stop. */
+const PREPARE_TIMEOUT_MS = 6000;
 /** When all nodes are stopped at once, the reports that say so arrive within this time. */
 const OTHERS_STOP_MS = 150;
 
@@ -33,8 +38,10 @@ export async function announceShutdown(
       `Could not announce the shutdown: ${messageOf(error)}`,
     );
   });
-  const { clock } = agent.options;
-  await withTimeout(bounded, { clock, timeoutMs: LEAVE_TIMEOUT_MS });
+  await withTimeout(bounded, {
+    clock: agent.options.clock,
+    timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS),
+  });
 }
 
 /** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
@@ -57,23 +64,33 @@ async function handOver(agent: AgentState): Promise<void> {
   if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
   if (!hasSuccessor(agent)) return;
   const { epoch } = phase;
-  const wallMs = ports.wallMs();
-  await ports.propose({
-    type: "attempt",
-    epoch: epoch + 1,
-    expected: { kind: "open", epoch },
-    attempt: { kind: "planned", target: null },
-    reason: "switchover",
-    detail: `Node ${id} is being stopped`,
-    lostAtMs: wallMs,
-    atMs: wallMs,
-  });
-  await pollAgentCondition(agent, {
-    what: "another member is the primary",
-    timeoutMs: LEAVE_TIMEOUT_MS,
-    everyMs: LEAVE_POLL_MS,
-    holds: () => Promise.resolve(ports.state().phase.kind === "open"),
-  });
+  const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
+    pollUntil(() => holds() || null, {
+      clock,
+      timeoutMs,
+      everyMs: LEAVE_POLL_MS,
+    });
+  const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
+  await ports.propose({ type: "handover", epoch, target: null });
+  await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(agent));
+  if (!isOver() && !hasSuccessor(agent)) {
+    const number = ports.state().lastHandover;
+    return void await ports.propose({ type: "drop_handover", epoch, number });
+  }
+  // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
+  if (!isOver()) {
+    await ports.propose({
+      type: "attempt",
+      epoch: epoch + 1,
+      expected: { kind: "open", epoch },
+      attempt: { kind: "planned", target: null },
+      reason: "switchover",
+      detail: `Node ${id} is being stopped`,
+      lostAtMs: ports.wallMs(),
+      atMs: ports.wallMs(),
+    });
+  }
+  await until(LEAVE_TIMEOUT_MS, () => ports.state().phase.kind === "open");
 }
 
 /**

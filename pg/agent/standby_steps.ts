@@ -5,6 +5,8 @@ import {
   type MemberId,
   PLACEHOLDER_LIST,
   slotName,
+  synchronousStandbyNames,
+  type SyncRule,
   UNCOUNTED,
 } from "../cluster/mod.ts";
 import { admitsNoQuery, InstanceError } from "../instance/mod.ts";
@@ -16,8 +18,9 @@ import {
   markStartPending,
   revertToProvenConfig,
 } from "./configuring.ts";
-import { updateDurableState } from "./durable_state_store.ts";
+import { recordDataEpoch, updateDurableState } from "./durable_state_store.ts";
 import { recordStart } from "./failures.ts";
+import { holdGuard } from "./guarding.ts";
 import { isServerAnswering, OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import { resumeReplay } from "./observe_standby.ts";
 import {
@@ -37,6 +40,8 @@ const REPLAY_POLL_MS = { short: 2, long: 20 };
 const END_SESSIONS_TIMEOUT_MS = 5000;
 /** How long to wait for a start. If recovery takes longer, the agent's loop continues. */
 const START_TIMEOUT_MS = 3000;
+/** A primary's start needs no recovery. Afterwards `standby.signal` is back, so it must have looked for that file. */
+const PRIMARY_START_TIMEOUT_MS = 15_000;
 /** The same after a rewind, when PostgreSQL may need to stream before it accepts queries. */
 const REWOUND_START_TIMEOUT_MS = 300;
 
@@ -49,36 +54,66 @@ export async function pledge(agent: AgentState, epoch: Epoch): Promise<void> {
 
 /** Starts it as a closed standby without upstream, with the placeholder in its list (R5, R12, R25). */
 export async function startClosedStandby(agent: AgentState): Promise<void> {
-  const { instance, log } = agent.options;
+  const { instance } = agent.options;
   if (await instance.isOccupied()) await instance.stop("immediate");
-  await configureStart(agent);
-  await updateServerFiles(agent, {
-    upstream: null,
-    names: PLACEHOLDER_LIST,
-    hba: "closed",
-  });
-  // The server may come up although its start reports an error, as on a full disk.
-  recordRendered(agent, { hba: "closed", rule: 0, upstream: null });
-  await updateDurableState(agent, { upstream: null });
-  log("info", "Starting PostgreSQL as a closed standby");
-  markStartPending(agent);
+  await agent.unlogged.listing;
   const timeoutMs = agent.durable.saved.rewound > 0
     ? REWOUND_START_TIMEOUT_MS
     : START_TIMEOUT_MS;
+  await startClosed(agent, null, () => instance.start({ timeoutMs }));
+}
+
+/** Starts it as a closed primary. Its epoch is on disk before it writes WAL (R42). */
+export async function startClosedPrimary(
+  agent: AgentState,
+  rule: SyncRule,
+): Promise<void> {
+  const { instance } = agent.options;
+  await recordDataEpoch(agent, rule.epoch);
+  await startClosed(
+    agent,
+    rule,
+    () => instance.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }),
+  );
+  await holdGuard(agent);
+}
+
+async function startClosed(
+  agent: AgentState,
+  rule: SyncRule | null,
+  start: () => Promise<void>,
+): Promise<void> {
+  const { log } = agent.options;
+  const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
+  const rendered = {
+    hba: "closed",
+    rule: rule?.number ?? 0,
+    upstream: null,
+  } as const;
+  await configureStart(agent);
+  await updateServerFiles(agent, { upstream: null, names, hba: "closed" });
+  // The server may come up although its start reports an error, as on a full disk.
+  recordRendered(agent, rendered);
+  await updateDurableState(agent, { upstream: null });
+  log(
+    "info",
+    `Starting PostgreSQL as a closed ${rule ? "primary" : "standby"}`,
+  );
+  markStartPending(agent);
   try {
-    await instance.start({ timeoutMs });
+    await start();
   } catch (error) {
     const code = error instanceof InstanceError ? error.code : null;
     const isReverted = code === "start_failed" &&
       await revertToProvenConfig(agent, messageOf(error));
     if (code === "start_failed" && !isReverted) recordStart(agent, "failed");
     if (code !== "timeout") throw error;
-    log("info", "PostgreSQL is still in recovery");
+    log("info", "PostgreSQL is still starting");
   }
   forgetServer(agent);
-  recordRendered(agent, { hba: "closed", rule: 0, upstream: null });
-  // The list has held the placeholder since before the server came up (T8).
-  setMayHaveBeenEmpty(agent, false);
+  recordRendered(agent, rendered);
+  // The list was in the files before the server came up (T8).
+  setMayHaveBeenEmpty(agent, names === "");
 }
 
 /** Ends the stream for good, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */

@@ -14,7 +14,7 @@ import type {
 } from "./commands.ts";
 import { currentPrimary, grantOf, isSameCopy, newestEpoch } from "./copies.ts";
 import { amendRecord, beginRecord } from "./history.ts";
-import { isBelowFlushed } from "./lineage.ts";
+import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
 import { patchMember } from "./members.ts";
 import { bindingRules, requiredStandbyCount, uncoveredRules } from "./rules.ts";
 import type { Transition } from "./transition.ts";
@@ -273,7 +273,11 @@ export function grantEpoch(
   const entered = withWinner(state, command);
   if (typeof entered === "string") return entered;
   const highest = Math.max(1, ...state.grants.map((one) => one.timeline));
-  if (timeline <= highest) return `Timeline ${timeline} was granted before`;
+  const isContinued = timeline === highest &&
+    mayContinueTimeline(state, winner, parent);
+  if (timeline <= highest && !isContinued) {
+    return `Timeline ${timeline} was granted before`;
+  }
   const refusal = refuseUncovered(state, command);
   if (refusal !== null) return refusal;
   const next = startEpoch(entered, {

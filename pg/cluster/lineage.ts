@@ -1,9 +1,10 @@
 import { formatLsn } from "../../base/mod.ts";
-import { grantOf, isSameCopy } from "./copies.ts";
+import { grantOf, isSameCopy, newestGrant } from "./copies.ts";
 import type {
   ClusterState,
   Copy,
   Epoch,
+  Grant,
   Lsn,
   Position,
   Timeline,
@@ -33,7 +34,31 @@ export function positionOf(
     if (!grant || grant.parent === 0 || lsn > grant.startLsn) break;
     epoch = grant.parent;
   }
+  // A standby whose agent is down streams on from a primary that has restarted on the same timeline (R42).
+  for (const grant of state.grants) {
+    const isNext = grant.parent === epoch && lsn > grant.startLsn;
+    if (isNext && continuesTimeline(state, grant)) epoch = grant.epoch;
+  }
   return { epoch, lsn };
+}
+
+/** Whether an epoch goes on with its parent's timeline, because its winner starts again without recovery (R42). */
+export function continuesTimeline(
+  state: ClusterState,
+  { parent, timeline }: Grant,
+): boolean {
+  return grantOf(state, parent)?.timeline === timeline;
+}
+
+/** Whether a copy is the last primary, with WAL of its own epoch at the end. No other may continue the timeline (R42). */
+export function mayContinueTimeline(
+  state: ClusterState,
+  copy: Copy,
+  parent: Epoch,
+): boolean {
+  const last = newestGrant(state);
+  return last?.epoch === parent && last.promoted &&
+    isSameCopy(last.winner, copy);
 }
 
 /** Compares positions: the epoch counts first (R14). */

@@ -58,7 +58,7 @@ import {
   signalProcess,
 } from "./sessions.ts";
 import type { SlotAccess } from "./slot_types.ts";
-import { startPostmaster } from "./start.ts";
+import { startAsPrimary, startPostmaster } from "./start.ts";
 import { killOrphans, stopPostmaster } from "./stop.ts";
 import {
   createFillerHistory,
@@ -69,6 +69,7 @@ import {
   timelineAt,
 } from "./timelines.ts";
 import type { Instance, InstanceOptions } from "./types.ts";
+import { listFilledUnlogged } from "./unlogged.ts";
 import { findWalEnd } from "./wal_end.ts";
 import { putWalFile } from "./wal_segments.ts";
 
@@ -96,6 +97,8 @@ export function createInstance(options: InstanceOptions): Instance {
     render: at(renderServerFiles),
     keepClosed: at(keepClosed),
     start: at(startPostmaster),
+    startAsPrimary: at(startAsPrimary),
+    listFilledUnlogged: at(listFilledUnlogged),
     stop: at(stopPostmaster),
     reload: at(reloadServer),
     postmaster: at(findPostmaster),

@@ -6,8 +6,7 @@ import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { readPostmasterStatus } from "./postmaster.ts";
 import { untilPromoted } from "./promote.ts";
 import { writeParameters } from "./render.ts";
-import { configuredLimits } from "./settings.ts";
-import { launchStandby, untilAnswered } from "./start.ts";
+import { launchStandby, untilAnswered, withConfiguredLimits } from "./start.ts";
 import { stopPostmaster } from "./stop.ts";
 import { createFillerHistory } from "./timelines.ts";
 
@@ -37,14 +36,11 @@ export async function promoteWithLowerLimits(
   },
 ): Promise<void> {
   await stopPostmaster(context, "fast");
-  const parameters = context.parameters.current;
-  const { major } = context.options.binaries;
-  const given = { parameters, major, least: new Map<string, number>() };
-  const wanted = [...configuredLimits(parameters, major)].map((
-    [name, value],
-  ): [string, string] => [name, String(value)]);
-  const above = new Map([...wanted, ["hot_standby", "off"] as const]);
-  const started = await launchStandby(context, { given, above });
+  const { given, above } = withConfiguredLimits(context);
+  const started = await launchStandby(context, {
+    given,
+    above: new Map([...above, ["hot_standby", "off"]]),
+  });
   await untilRecovering(context, started.pid, timeoutMs);
   // Create the fillers after the start, which cannot get past them (R17).
   await createFillerHistory(context, timeline);

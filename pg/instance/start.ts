@@ -7,6 +7,7 @@ import {
   removeIfThere,
 } from "../../base/mod.ts";
 import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
+import { readControl } from "./control_file.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError, isLocked } from "./errors.ts";
 import { lastLines } from "./faults.ts";
@@ -22,10 +23,15 @@ import {
   activeFiles,
   userParametersFor,
   writeClosedFiles,
+  writeParameters,
   writeStandbySignal,
 } from "./render.ts";
 import { openLog } from "./server_log.ts";
-import { commandLineSettings, type UserParameters } from "./settings.ts";
+import {
+  commandLineSettings,
+  configuredLimits,
+  type UserParameters,
+} from "./settings.ts";
 import { removeFillerHistory } from "./timelines.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
@@ -216,12 +222,63 @@ export async function startPostmaster(
   }
 }
 
+/**
+ * Starts a server that has shut down cleanly as a primary, without recovery, and resolves when it answers (R42). Only
+ * a standby must match the limits in pg_control, so this start also lowers them (T30).
+ */
+export async function startAsPrimary(
+  context: InstanceContext,
+  { timeoutMs }: { readonly timeoutMs: number },
+): Promise<void> {
+  const { dataDir } = context;
+  const control = await readControl(dataDir);
+  if (typeof control === "string" || control.controlState !== "shut down") {
+    throw new InstanceError(
+      "not_stopped",
+      `PostgreSQL in "${dataDir}" has not shut down cleanly, so it starts only as a standby`,
+    );
+  }
+  const logBytes = await prepareStart(context);
+  const { given, above } = withConfiguredLimits(context);
+  try {
+    await removeIfThere(join(dataDir, "standby.signal"));
+    const pid = await launch(context, given, above);
+    await untilAnswered(context, { pid, logBytes }, timeoutMs);
+  } finally {
+    await writeStandbySignal(dataDir);
+  }
+  await writeParameters(context, dataDir);
+}
+
+/** A start with the configured limits, even if those in pg_control and in the files are higher. */
+export function withConfiguredLimits(
+  { parameters: { current: parameters }, options }: InstanceContext,
+): StartOverrides {
+  const { major } = options.binaries;
+  const limits = [...configuredLimits(parameters, major)];
+  return {
+    given: { parameters, major, least: new Map() },
+    above: new Map(limits.map(([name, value]) => [name, String(value)])),
+  };
+}
+
 /** Overrides for a single start. */
-interface StartOverrides {
+export interface StartOverrides {
   /** Replaces the minimum limits from pg_control. */
   readonly given: UserParameters;
   /** Overrides all other settings. */
   readonly above: ReadonlyMap<string, string>;
+}
+
+/** Returns the size of the server's log. */
+async function prepareStart(context: InstanceContext): Promise<number> {
+  await checkStartable(context);
+  await removeStaleFiles(context);
+  await writeClosedFiles(context, context.dataDir);
+  await removeFillerHistory(context);
+  await removeIfThere(join(context.dataDir, "promote"));
+  await context.connections.drop();
+  return await openLog(context);
 }
 
 /** Starts the server as a standby (R25), and waits for nothing. */
@@ -229,14 +286,8 @@ export async function launchStandby(
   context: InstanceContext,
   special: StartOverrides | null,
 ): Promise<LaunchedServer> {
-  await checkStartable(context);
-  await removeStaleFiles(context);
-  await writeClosedFiles(context, context.dataDir);
+  const logBytes = await prepareStart(context);
   await writeStandbySignal(context.dataDir);
-  await removeFillerHistory(context);
-  await removeIfThere(join(context.dataDir, "promote"));
-  await context.connections.drop();
-  const logBytes = await openLog(context);
   const given = special?.given ??
     await userParametersFor(context, context.dataDir);
   const pid = await launch(context, given, special?.above ?? new Map());

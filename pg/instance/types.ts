@@ -470,6 +470,10 @@ export interface Instance extends ClientAccess, SlotAccess {
   promoteWithLowerLimits(
     options: Timeout & { readonly timeline: number },
   ): Promise<void>;
+  /** R42: starts without recovery after a clean shutdown, and resolves when the server answers. */
+  startAsPrimary(options: Timeout): Promise<void>;
+  /** The files of a stopped server's unlogged relations that have content, as `DATABASE_OID/FILENODE`. */
+  listFilledUnlogged(): Promise<string[]>;
   /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
   settingsToLower(): Promise<string[]>;
   /** R22: ends all sessions but ours and walsenders; returns how many are left. */

@@ -64,13 +64,16 @@ function switchover(
     return { type: "drop_handover", epoch, number };
   }
   if (!maySwitchOver(state, input)) return null;
+  const from = currentPrimary(state)?.id ?? 0;
   return {
     type: "attempt",
     epoch: epoch + 1,
     expected: { kind: "open", epoch },
     attempt: { kind: "planned", target },
     reason: "switchover",
-    detail: target === null
+    detail: input.observations.get(from)?.report?.isStopping
+      ? `Node ${from} is being stopped`
+      : target === null
       ? "A switchover to the best standby was asked for"
       : `A switchover to node ${target} was asked for`,
     lostAtMs: input.wallMs,
@@ -82,7 +85,7 @@ function maySwitchOver(
   state: ClusterState,
   { observations, phaseMs }: PolicyInput,
 ): boolean {
-  const stop = plannedStopOf(state);
+  const stop = plannedStopOf(state, observations);
   return stop !== null && isStopPrepared(state, observations) &&
     isTargetReady(state, observations, phaseMs) &&
     areSessionsHeld(observations, stop, phaseMs);

@@ -9,7 +9,7 @@ import {
 import { hasData, idle, localCopy, stopBrokenServer } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
-import { planSealing } from "./plan_sealing.ts";
+import { isShutDown, planSealing } from "./plan_sealing.ts";
 import { planUpgrade } from "./plan_upgrade.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
@@ -62,7 +62,9 @@ export function mayStartUnconfirmed(
   state: ClusterState,
   view: LocalView,
 ): boolean {
+  // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
   return view.server.kind === "stopped" && hasData(state, view) &&
+    !isShutDown(view) &&
     state.members.get(view.id)?.stopped !== true;
 }
 

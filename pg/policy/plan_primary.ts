@@ -1,5 +1,6 @@
 import {
   type ClusterState,
+  continuesTimeline,
   isRuleChanging,
   newestRule,
   type SyncRule,
@@ -9,6 +10,7 @@ import {
   HEALTHY_IDLE,
   idle,
   isUngrantedTimeline,
+  knownEnd,
   knownPosition,
   markDataUngranted,
   planSlots,
@@ -16,6 +18,7 @@ import {
   stopBrokenServer,
 } from "./local_copy.ts";
 import { planExclusion, planLogins } from "./logins.ts";
+import { isShutDown } from "./plan_sealing.ts";
 import { isFenced } from "./self_fence.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
@@ -40,7 +43,7 @@ export function planPrimary(
       // A former primary restarts during the next attempt (R24). So does one whose disk is an old snapshot.
       return active.grant.promoted
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
-        : { kind: "start" };
+        : planStart(state, active, view);
     case "standby":
       return active.grant.promoted ||
           isPastTakeover(state, active, view, server)
@@ -49,6 +52,23 @@ export function planPrimary(
     case "primary":
       return planPromoted(state, active, view, server);
   }
+}
+
+/** The winner starts as a standby, unless it goes on with its own timeline exactly where it has shut down (R25, R42). */
+function planStart(
+  state: ClusterState,
+  { grant }: ActiveEpoch,
+  view: LocalView,
+): AgentStep {
+  const rule = newestRule(state);
+  if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
+    return { kind: "start" };
+  }
+  const end = knownEnd(view);
+  if (end === null && view.failedStarts === 0) return idle(READING_WAL);
+  return end?.lsn === grant.startLsn
+    ? { kind: "start_primary", rule }
+    : { kind: "start" };
 }
 
 /**

@@ -59,9 +59,9 @@ export function planSealing(
     case "stopped":
       // Both the source and the target of a catch-up must be running.
       if (isInCatchUp(phase, view)) return { kind: "start" };
-      if (phase.attempt.kind === "planned" && isShutDown(view)) {
+      if (isOnPurpose(phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("Sealed after a clean shutdown");
-        if (isOrderly(phase, view)) return idle(READING_WAL);
+        if (view.phaseMs < PLANNED_STREAM_MS) return idle(READING_WAL);
       }
       return mayWait(state, phase, view)
         ? idle("Delaying crash recovery while the standbys seal")
@@ -69,6 +69,10 @@ export function planSealing(
     case "standby":
       return sealStandby(state, phase, view, server);
   }
+}
+
+function isOnPurpose({ attempt: { kind } }: Sealing): boolean {
+  return kind === "planned" || kind === "restart";
 }
 
 function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {

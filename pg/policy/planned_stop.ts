@@ -18,8 +18,11 @@ const TARGET_LAG_BYTES = 64 << 10;
 /** Under heavy writing a target may never come that close. After this time it only has to stream. */
 export const TARGET_PATIENCE_MS = 3000;
 
-/** Returns the stop that the replicated state announces; null for none. */
-export function plannedStopOf(state: ClusterState): PlannedStop | null {
+/** Returns the stop that the replicated state or a standby's agent announces; null for none. */
+export function plannedStopOf(
+  state: ClusterState,
+  observations: Observations = new Map(),
+): PlannedStop | null {
   const { phase, members, lastHandover } = state;
   const switchover = {
     id: `switchover ${lastHandover}`,
@@ -39,9 +42,15 @@ export function plannedStopOf(state: ClusterState): PlannedStop | null {
   const restarting = [...members.values()].filter(({ order }) =>
     order?.kind === "restart" && order.outcome === null
   );
-  return restarting.length === 0 ? null : {
-    id: `restart ${restarting.map(({ order }) => order?.number)}`,
-    members: restarting.map(({ id }) => id),
+  const stops = new Map([
+    ...liveReports(observations).flatMap(({ id, serverStop }) =>
+      serverStop ? [[id, serverStop] as const] : []
+    ),
+    ...restarting.map(({ id, order }) => [id, `${order?.number}`] as const),
+  ]);
+  return stops.size === 0 ? null : {
+    id: `stop ${[...stops.values()].toSorted()}`,
+    members: [...stops.keys()],
   };
 }
 
@@ -98,7 +107,8 @@ export function isTargetReady(
       : id === target;
     const hasSlots = preparedMs >= SLOT_WAIT_MS ||
       lackedSlots(state, observations, id).length === 0;
-    return isWanted && hasSlots && readyForSwitchover === number &&
+    return isWanted && hasSlots && !report.isStopping &&
+      readyForSwitchover === number &&
       following?.epoch === phase.epoch && following.streaming &&
       replayLsn >= leastLsn;
   });
@@ -138,9 +148,4 @@ export function areSessionsHeld(
     stop === id && stage === "held" ||
     preparedMs >= targetMs + patienceMs
   );
-}
-
-/** Whether a router holds a session that must listen again before any other session can notify. */
-export function hasHeldListeners(observations: Observations): boolean {
-  return liveRouters(observations).some(({ listeners }) => listeners > 0);
 }

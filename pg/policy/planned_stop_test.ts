@@ -20,7 +20,6 @@ const HANDOVER = applyAccepted(openState(), {
 const HELD: RouterReport = {
   stop: "switchover 1",
   stage: "held",
-  listeners: 0,
   patienceMs: 6000,
 };
 const AHEAD_LSN = 1_000_000;
@@ -82,6 +81,6 @@ Deno.test("plannedStopOf() names the members that a switchover or a restart conc
   const order = { type: "order", id: 2, inPlace: false, atMs: 0 } as const;
   const after = (kind: "restart" | "reload"): unknown =>
     plannedStopOf(applyAccepted(openState(), { ...order, kind }));
-  assertEquals(after("restart"), { id: "restart 1", members: [2] });
+  assertEquals(after("restart"), { id: "stop 1", members: [2] });
   assertEquals(after("reload"), null);
 });

@@ -110,13 +110,18 @@ export interface CopyProgress {
  */
 export type RouterStage = "waiting" | "quiet" | "holding" | "held";
 
+/** What a primary's unlogged relations held when it shut down cleanly. */
+export interface UnloggedReport {
+  readonly epoch: Epoch;
+  /** The files with content, as `DATABASE_OID/FILENODE`; null if they could not be listed. */
+  readonly filled: readonly string[] | null;
+}
+
 /** The router's part of a report. */
 export interface RouterReport {
   /** The planned stop that `stage` refers to; null for none. */
   readonly stop: string | null;
   readonly stage: RouterStage;
-  /** How many held sessions listen to a channel. */
-  readonly listeners: number;
   /** The longest time that this router takes from a prepared stop to `held`. */
   readonly patienceMs: number;
 }
@@ -145,6 +150,9 @@ export interface AgentReport {
   readonly isKept?: true;
   /** Set once the agent has begun to shut down, together with PostgreSQL or not. */
   readonly isStopping?: true;
+  /** A random ID, set while this standby waits for the routers to hold its sessions before it stops (R36). */
+  readonly serverStop?: string;
+  readonly unlogged?: UnloggedReport;
   /** The last epoch that the copy was configured to follow or was primary in; absent if unknown. */
   readonly followed?: Epoch;
   /** The highest timeline in the data directory. */

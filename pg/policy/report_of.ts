@@ -232,8 +232,9 @@ function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
 function serverFailureOf(
   { members }: ClusterState,
   epoch: number,
-  { id, server, isShutDownByHand }: LocalView,
+  view: LocalView,
 ): PrimaryFailure | null {
+  const { id, server, saved, isShutDownByHand } = view;
   if (server.kind === "primary") {
     return server.failing && { epoch, ...server.failing };
   }
@@ -243,6 +244,10 @@ function serverFailureOf(
   const task = members.get(id)?.order;
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
     const detail = `An operator asked for a restart of node ${id}`;
+    return { epoch, reason: "restart", detail };
+  }
+  if (isShutDown(view) && !isShutDownByHand && saved.epoch === epoch) {
+    const detail = `Node ${id} has started again after a clean shutdown`;
     return { epoch, reason: "restart", detail };
   }
   return isShutDownByHand && server.kind !== "standby"

@@ -13,6 +13,7 @@ import {
   holdsLostWal,
   isBelowFlushed,
   isSameCopy,
+  mayContinueTimeline,
   newestGrant,
   type Position,
   requiredStandbyCount,
@@ -300,7 +301,7 @@ function lagOf(
 }
 
 /**
- * A switchover waits for the old primary to shut down cleanly and for the target to receive its last WAL. A forced
+ * A switchover waits for its target, which seals when the old primary has ended its stream. A forced
  * failover waits for all live members to seal, so that it loses as little as possible (R31).
  */
 function isTooEarly(
@@ -313,8 +314,9 @@ function isTooEarly(
   const old = newestGrant(state)?.winner.id ?? 0;
   const awaited = attempt.kind === "forced" || attempt.target === null
     ? [...state.members.keys()]
-    : [old, attempt.target];
+    : [attempt.target];
   return awaited.some((id) => {
+    if (id === old && attempt.kind === "planned") return false;
     const seen = observations.get(id);
     return seen?.agent === "alive" && seen.report?.sealed !== epoch;
   });
@@ -464,7 +466,7 @@ function grant(
       type: "grant",
       epoch,
       winner: copy,
-      timeline: nextTimeline(state, input),
+      timeline: timelineFor(state, winner, coverage, input),
       parent: position.epoch,
       startLsn: position.lsn,
       ...ruleFor(state, copy, input),
@@ -515,11 +517,20 @@ function possibleLossOf(
  */
 const TIMELINE_STEP = 4;
 
-/** A timeline above all granted ones and all that were created without a grant (R17). */
-function nextTimeline(
+/**
+ * A timeline above all granted ones and all that were created without a grant (R17). A primary that has shut down
+ * cleanly keeps its own (R42).
+ */
+function timelineFor(
   state: ClusterState,
+  { copy, position, isShutDown }: SealedMember,
+  coverage: Coverage,
   { observations }: PolicyInput,
 ): number {
+  const last = newestGrant(state);
+  const isRestart = isShutDown && coverage === "covered" &&
+    mayContinueTimeline(state, copy, position.epoch);
+  if (last && isRestart) return last.timeline;
   const seen = [...observations.values()].map(({ report }) =>
     report?.timeline ?? 0
   );

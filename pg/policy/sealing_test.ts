@@ -332,7 +332,7 @@ Deno.test("a forced attempt gives those who are there time to seal (R31)", () =>
   assertEquals(outcome(gone, forced, 0), ["grant", 2]);
 });
 
-Deno.test("a switchover waits for its target and the old primary, and goes back to it in the end (R32)", () => {
+Deno.test("a switchover waits for its target, and goes back to the old primary in the end (R32)", () => {
   const state = (target: number | null): ClusterState =>
     sealingState({
       phase: {
@@ -344,8 +344,12 @@ Deno.test("a switchover waits for its target and the old primary, and goes back 
     });
   const others = membersSealedAt({ 2: 100, 3: 100 });
   const stopping = { ...others, 1: alive(primaryReport()) };
-  assertEquals(outcome(stopping, state(3), 1999), ["planned", null]);
-  assertEquals(outcome(stopping, state(3), 2000), ["grant", 3]);
+  assertEquals(outcome(stopping, state(3), 0), ["grant", 3]);
+  const streaming = {
+    ...membersSealedAt({ 1: 100, 2: 100 }),
+    3: alive(report(3)),
+  };
+  assertEquals(outcome(streaming, state(3), 1999)[1], null);
   const all = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   assertEquals(outcome(all, state(3), 0), ["grant", 3]);
   assertEquals(outcome(all, state(null), 0), ["grant", 2]);

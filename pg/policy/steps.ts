@@ -46,6 +46,8 @@ export type AgentStep =
   }
   /** Starts PostgreSQL as a closed standby without an upstream. */
   | { readonly kind: "start" }
+  /** Starts PostgreSQL without recovery, closed and under the first sync rule of its new epoch (R42). */
+  | { readonly kind: "start_primary"; readonly rule: SyncRule }
   /**
    * Clears `primary_conninfo` and `restore_command`, and waits until the walreceiver is gone. The write that records
    * this may also hold the pledge (R12).

@@ -8,6 +8,7 @@ import {
 import {
   branchesOf,
   type ClusterState,
+  continuesTimeline,
   grantOf,
 } from "../../pg/cluster/mod.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
@@ -20,7 +21,8 @@ const MAX_SEGMENTS = 4;
 /** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
 function historyOf(state: ClusterState, epoch: number): WalHistory {
   const grants = [...branchesOf(state, epoch).keys()].toReversed()
-    .flatMap((one) => grantOf(state, one) ?? []);
+    .flatMap((one) => grantOf(state, one) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
   return grants.map(({ timeline, startLsn }, at) => ({
     timeline,
     beginLsn: at === 0 ? 0 : startLsn,

@@ -459,8 +459,9 @@ function peerAgentPorts(
       report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
     areSessionsHeld(waitedMs): boolean {
-      const stop = plannedStopOf(state());
-      return !stop || areSessionsHeld(reports.observations(), stop, waitedMs);
+      const seen = reports.observations();
+      const stop = plannedStopOf(state(), seen);
+      return !stop || areSessionsHeld(seen, stop, waitedMs);
     },
     logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
   };

@@ -15,7 +15,10 @@ for (const how of ["stopped", "killed"]) {
     flags: { "postgresql-on-stop": "stop" },
   }, async ({ cluster, ledger }) => {
     for (const _ of [1, 2, 3]) {
-      const { epoch } = await cluster.settled();
+      const { epoch, primary } = await cluster.settled();
+      await primary.query(
+        "drop table if exists staged; create unlogged table staged as select 1 as n",
+      );
       await Promise.all(
         cluster.nodes.map((node) =>
           how === "killed" ? node.kill() : node.agent.terminate()
@@ -24,7 +27,12 @@ for (const how of ["stopped", "killed"]) {
       const sinceMs = performance.now();
       for (const node of cluster.nodes) node.restart();
       await reportGap(ledger, sinceMs, `all ${how}, from the start`);
-      assertEquals((await cluster.settled()).epoch, epoch + 1);
+      const next = await cluster.settled();
+      assertEquals(next.epoch, epoch + 1);
+      assertEquals(
+        await valueOn(next.primary, "select count(*) from staged"),
+        how === "killed" ? "0" : "1",
+      );
     }
   });
 }

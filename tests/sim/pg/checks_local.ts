@@ -1,7 +1,8 @@
+import { grantOf } from "../../../pg/cluster/mod.ts";
 import type { DurableState } from "../../../pg/policy/mod.ts";
 import { Violation } from "../raft/mod.ts";
-import type { PgSim, SimPgNode } from "./node.ts";
-import { hasWalRecord, isPrefix } from "./wal.ts";
+import { committedState, type PgSim, type SimPgNode } from "./node.ts";
+import { hasWalRecord, isPrefix, simWalEnd, timelineOf } from "./wal.ts";
 
 /** Checks the durable state that an agent is about to save. */
 export function checkSaved(node: SimPgNode, next: DurableState): void {
@@ -33,6 +34,22 @@ export function checkStart(_sim: PgSim, node: SimPgNode): void {
       `PostgreSQL of node ${node.id} starts on ${disk.marker ?? "no"} data`,
     );
   }
+}
+
+/** A start without recovery needs a clean shutdown, and a grant to this copy from exactly there (R42). */
+export function checkStartAsPrimary(
+  sim: PgSim,
+  { id, disk }: SimPgNode,
+  epoch: number,
+): void {
+  const grant = grantOf(committedState(sim), epoch);
+  const isGranted = grant?.winner.id === id &&
+    grant.startLsn === simWalEnd(disk.wal) &&
+    grant.timeline === timelineOf(disk.wal);
+  if (isGranted && disk.shutdownLsn !== null) return;
+  throw new Violation(
+    `Node ${id} starts as a primary without a clean shutdown or a grant`,
+  );
 }
 
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */

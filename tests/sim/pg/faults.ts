@@ -7,8 +7,9 @@ import {
   traceLine,
 } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
+import { writeProbe } from "./commit.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
-import { lockCatalog } from "./locks.ts";
+import { lockCatalog, unlockCatalog } from "./locks.ts";
 import { setPgLinkCut } from "./net.ts";
 import {
   committedState,
@@ -17,6 +18,7 @@ import {
   type SimPgNode,
 } from "./node.ts";
 import { FREEZE_MS } from "./observe.ts";
+import { endSimSession } from "./process.ts";
 import {
   killServer,
   orphanServer,
@@ -30,6 +32,7 @@ import { simWalEnd, truncateWal } from "./wal.ts";
 const STEP_KINDS = [
   "pledge",
   "start",
+  "start_primary",
   "cut_upstream",
   "follow",
   "recover_from",
@@ -209,10 +212,25 @@ export function promoteByHand(sim: PgSim, node: SimPgNode): void {
   promoteSimServer(sim, node, proc, { epoch: -1, timeline: 0 });
 }
 
+/** Shuts PostgreSQL down cleanly, as a requested restart or a reboot does. */
+export function shutDownCleanly(sim: PgSim, node: SimPgNode): void {
+  const { proc, disk } = node;
+  if (proc?.mode !== "primary" || !proc.hasPostmaster) return;
+  for (const session of [...proc.sessions]) endSimSession(proc, session);
+  unlockCatalog(sim, node);
+  writeProbe(sim, node, proc, "checkpoint");
+  killServer(sim, node);
+  disk.shutdownLsn = disk.wal.records.at(-1)?.lsn ?? null;
+}
+
 const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["kill PostgreSQL", 8, (sim) => {
     const node = victim(sim);
     if (node) killServer(sim, node);
+  }],
+  ["clean restart", 5, (sim) => {
+    const node = grantedSimPrimary(sim);
+    if (node) shutDownCleanly(sim, node);
   }],
   ["kill postmaster only", 3, (sim) => {
     const node = victim(sim);

@@ -1,13 +1,16 @@
 import {
   applicationName,
+  continuesTimeline,
   DEFAULT_STALL_TIMEOUT_MS,
   grantOf,
   roleName,
+  synchronousStandbyNames,
+  type SyncRule,
   UNCOUNTED,
 } from "../../../pg/cluster/mod.ts";
 import type { AgentStep, UpstreamMember } from "../../../pg/policy/mod.ts";
 import { randomBetween } from "../raft/mod.ts";
-import { checkJoin } from "./checks_local.ts";
+import { checkJoin, checkStartAsPrimary } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
 import {
   commitCommand,
@@ -60,6 +63,8 @@ export function* performSimStep(
       return yield* performStop(context, step.mode);
     case "start":
       return yield* start(context);
+    case "start_primary":
+      return yield* startPrimary(context, step.rule);
     case "cut_upstream":
       return yield* cutUpstream(context, step.pledge);
     case "follow":
@@ -230,6 +235,24 @@ function* start(context: SimStepContext): SimCoroutine {
   if (isGone()) throw new StepFailed("It ended while it started");
 }
 
+function* startPrimary(context: SimStepContext, rule: SyncRule): SimCoroutine {
+  const { node, agent, sim } = context;
+  yield* saveSimState(context, { epoch: rule.epoch });
+  renderClosed(node);
+  node.disk.syncList = synchronousStandbyNames(rule);
+  yield randomBetween(sim.world, 1, 60);
+  if (node.proc) throw new StepFailed("Processes are left");
+  checkStartAsPrimary(sim, node, rule.epoch);
+  const proc = startSimServer(sim, node);
+  proc.mode = "primary";
+  proc.epoch = rule.epoch;
+  countSimEvent(sim, "starts without recovery");
+  yield randomBetween(sim.world, 1, 60);
+  agent.rendered = { hba: "closed", rule: rule.number, upstream: null };
+  agent.barrier = 0;
+  agent.mayHaveBeenEmpty = rule.required === 0;
+}
+
 /** Stops the walreceiver, and only then records that the node has no upstream (R12). */
 function* cutUpstream(context: SimStepContext, pledge = 0): SimCoroutine {
   const { node, sim } = context;
@@ -374,7 +397,10 @@ function* promote(context: SimStepContext, timeline: number): SimCoroutine {
 }
 
 /** Returns a timeline's switch point from its history. */
-function switchOf({ node }: SimStepContext, timeline: number): number {
+function switchOf({ node, sim }: SimStepContext, timeline: number): number {
+  const state = committedState(sim);
+  const grant = grantOf(state, node.saved.epoch);
+  if (grant && continuesTimeline(state, grant)) return grant.startLsn;
   const { history } = node.disk.wal;
   const start = history.find((one) => one.timeline === timeline);
   if (!start) throw new StepFailed(`It is not on timeline ${timeline}`);

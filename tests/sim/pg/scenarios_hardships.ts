@@ -1,6 +1,11 @@
 import { present } from "../../../base/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
-import { damageWal, loseDirectory, recycleWal } from "./faults.ts";
+import {
+  damageWal,
+  loseDirectory,
+  recycleWal,
+  shutDownCleanly,
+} from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
@@ -259,6 +264,39 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
         !cluster.sim.hasArchive || a.saved.incarnation === incarnation,
         "It was cloned although the archive had its WAL",
       );
+    },
+  },
+  {
+    name:
+      "R42: the primary restarts without recovery, while a standby's agent is down",
+    shape: THREE,
+    play: (cluster) => {
+      const [old, [a]] = [cluster.primary(), both(cluster)];
+      const { incarnation } = a.saved;
+      cluster.crashAgent(a);
+      shutDownCleanly(cluster.sim, old);
+      untilWritten(cluster, 3000);
+      cluster.expect(
+        cluster.primary() === old &&
+          cluster.sim.counts.has("starts without recovery"),
+        "Recovery has emptied its unlogged relations",
+      );
+      cluster.wait(1000);
+      cluster.revive(a);
+      cluster.until("it follows", () => a.saved.epoch === epochs(cluster));
+      cluster.expect(a.saved.incarnation === incarnation, "It was cloned");
+    },
+  },
+  {
+    name: "R42: the primary crashes right after its start without recovery",
+    shape: THREE,
+    play: (cluster) => {
+      const old = cluster.primary();
+      shutDownCleanly(cluster.sim, old);
+      cluster.until("it starts", () => old.proc?.mode === "primary");
+      cluster.kill(old);
+      cluster.revive(old);
+      untilWritten(cluster, 5000);
     },
   },
 ];

@@ -127,7 +127,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     }, {
       file: "pg/policy/plan_primary.ts",
       old:
-        '      return active.grant.promoted\n        ? idle("PostgreSQL has stopped; waiting for the next epoch")\n        : { kind: "start" };',
+        '      return active.grant.promoted\n        ? idle("PostgreSQL has stopped; waiting for the next epoch")\n        : planStart(state, active, view);',
       new: '      return { kind: "start" };',
     }],
     seeds: 200,

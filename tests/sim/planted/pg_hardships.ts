@@ -213,4 +213,39 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     }],
     seeds: 1,
   },
+  {
+    name: "pg_restart_through_recovery",
+    wrong:
+      "A clean restart goes through recovery, which empties unlogged relations.",
+    standsFor: "R42",
+    edits: [{
+      file: "pg/policy/sealing.ts",
+      old: "  if (last && isRestart) return last.timeline;\n",
+      new: "",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_primary_start_after_crash",
+    wrong: "A winner that has crashed starts as a primary again.",
+    standsFor: "R24, R42",
+    edits: [{
+      file: "pg/policy/plan_primary.ts",
+      old: " || !isShutDown(view)) {",
+      new: ") {",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_continued_timeline_diverges",
+    wrong:
+      "WAL that a standby has streamed after a clean restart counts for the epoch before.",
+    standsFor: "R42",
+    edits: [{
+      file: "pg/cluster/lineage.ts",
+      old: "const isNext = grant.parent === epoch &&",
+      new: "const isNext = false &&",
+    }],
+    seeds: 1,
+  },
 ];
