@@ -11,6 +11,7 @@ import { LOCAL_COMMANDS } from "./local_commands.ts";
 import { RECOVER_COMMAND } from "./recover.ts";
 import { STAND_COMMAND } from "./stand_command.ts";
 import { SERVE_COMMAND } from "./serve.ts";
+import { ROUTER_COMMAND } from "./router.ts";
 
 /** The table of commands, which parsing, help, completions and tests share. */
 export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
@@ -38,6 +39,7 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   IMPORT_COMMAND,
   ADOPT_COMMAND,
   SERVE_COMMAND,
+  ROUTER_COMMAND,
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
   RESTORE_COMMAND,

@@ -1,8 +1,10 @@
-import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
+import { formatRoundedBytes, messageOf } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   EXPLAIN_RESPONSE,
   type ExplainJson,
+  type JsonOf,
+  MOVE_RISKS_RESPONSE,
   NEW_PRIMARY_RESPONSE,
   type NewPrimaryJson,
   SURVEY_RESPONSE,
@@ -24,6 +26,7 @@ import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
 import { NODE_TYPE, resolveNodeNames, TARGET_TYPE } from "./node_names.ts";
 import { formatPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
 
 /** A node responds within a minute. The rest is a margin for the network. */
@@ -165,6 +168,50 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
   ];
 }
 
+/** What a change of primary would empty, and the databases whose sessions would all end. Only a person reads it. */
+export async function moveRiskLines(
+  { client }: CtlSession,
+  { yes, dryRun }: { readonly yes: boolean; readonly dryRun: boolean },
+): Promise<string[]> {
+  if (yes && !dryRun) return [];
+  try {
+    const pages: JsonOf<typeof MOVE_RISKS_RESPONSE>[] = [];
+    for (
+      let from: string | null = "";
+      from !== null;
+      from = pages.at(-1)?.next ?? null
+    ) {
+      pages.push(
+        await client.get(
+          MOVE_RISKS_RESPONSE,
+          `/v1/router/risks?from=${encodeURIComponent(from)}`,
+        ),
+      );
+    }
+    const unlogged = pages.flatMap((page) => page.unlogged);
+    return [
+      ...unlogged.length === 0 ? [] : ["These unlogged relations are emptied:"],
+      ...unlogged.map(({ database, relation, bytes, cache }) =>
+        `  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${
+          cache ? ", a cache" : ""
+        }`
+      ),
+      ...pages.flatMap((page) => page.obstacles).map(({ database, text }) =>
+        `Every session of ${database} ends, because it ${text}.`
+      ),
+      ...pages.flatMap((page) => page.unexamined).map(({ database, why }) =>
+        `${database} was not examined for unlogged relations: ${why}`
+      ),
+    ];
+  } catch (error) {
+    return [
+      `Unlogged relations are emptied, and could not be listed: ${
+        messageOf(error)
+      }`,
+    ];
+  }
+}
+
 async function switchOver(
   session: CtlSession,
   options: OptionValues<typeof SCHEDULE_OPTIONS>,
@@ -189,6 +236,7 @@ async function switchOver(
     }.`,
     "Sessions move along if they come through a router and can; all others end.",
     ...options.dryRun ? await surveyLines(session) : [],
+    ...await moveRiskLines(session, options),
     ...startTimeLines(atMs),
   ];
   if (!await mayProceed(session, options, lines)) return EXIT.ok;

@@ -7,6 +7,7 @@ import {
   type OptionValues,
   valueOption,
 } from "../options.ts";
+import { moveRiskLines } from "./change_primary.ts";
 import { checkAction, mayProceed } from "./confirmation.ts";
 import { ROLE_TYPE } from "./lookups.ts";
 import { fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
@@ -62,7 +63,7 @@ async function checkRestart(
 
 function primaryLine({ inPlace }: RestartOptions): string {
   return inPlace
-    ? "Writes wait while the primary restarts."
+    ? "Writes wait while the primary restarts. It keeps its unlogged relations."
     : "The primary switches over before its restart.";
 }
 
@@ -78,8 +79,9 @@ async function restartOne(
     await checkAction(session, { kind: "switchover" });
   }
   const lines = [
-    `PostgreSQL restarts on node ${node}, and its sessions end.`,
+    `PostgreSQL restarts on node ${node}, and sessions that can't move end.`,
     ...isPrimary ? [primaryLine(options)] : [],
+    ...isPrimary && !inPlace ? await moveRiskLines(session, options) : [],
   ];
   if (!await mayProceed(session, options, lines)) return EXIT.ok;
   return await runTaskOnNodes(session, [node], { kind: "restart", inPlace });
@@ -102,11 +104,14 @@ async function restartByJob(
   };
   const nodes = (await checkAction(session, job)).slice(0, any ? 1 : undefined);
   const lines = [
-    `PostgreSQL restarts on one node at a time, and its sessions end.`,
+    `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
     `As the cluster is now: ${
       nodes.map((id) => `node ${id}`).join(", ") || "no node"
     }.`,
     ...role === "standby" ? [] : [primaryLine(options)],
+    ...role === "standby" || options.inPlace
+      ? []
+      : await moveRiskLines(session, options),
     ...startTimeLines(atMs),
   ];
   if (!await mayProceed(session, options, lines)) return EXIT.ok;

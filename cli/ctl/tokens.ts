@@ -37,7 +37,7 @@ const CREATE: CliCommand = ctlCommand({
     "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
     "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
     "audit log and in the history of configuration.",
-    "The right to operate includes that to read, and the right to administer includes both.",
+    "The right to operate includes that to read, and the right to administer includes both. The right to route is for pgraft router, and allows nothing else.",
   ],
   examples: [
     {
@@ -52,7 +52,7 @@ const CREATE: CliCommand = ctlCommand({
   ],
   options: {
     right: requiredOption(choiceType("RIGHT", RIGHTS), {
-      help: "What its bearer may do: read, operate or administer",
+      help: "What its bearer may do: read, operate, administer, or route",
     }),
     expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
       help:

@@ -59,6 +59,7 @@ function detailLines(one: SessionJson): string[] {
     database: one.database,
     application: one.application,
     client: one.client,
+    ...one.router !== null && { router: one.router },
     transaction: formatLasted(one.transaction_ms),
     wait: one.wait,
     blocked_by: one.blocked_by.join(","),

@@ -130,7 +130,10 @@ async function expectHealthy(stand: Stand): Promise<void> {
     const all = await Promise.all(
       stand.machines.map((one) => query(one, digest)),
     );
-    return new Set(all.map((rows) => JSON.stringify(rows))).size === 1 || null;
+    if (new Set(all.map((rows) => JSON.stringify(rows))).size === 1) {
+      return true;
+    }
+    throw new Error(`they have ${JSON.stringify(all.flat())}`);
   });
   stand.roles = await expectHealthyStand(stand);
 }

@@ -46,7 +46,7 @@ interface Shared {
   readonly signal: AbortSignal;
   readonly violations: string[];
   readonly onAcknowledged: () => void;
-  /** The highest timeline that has acknowledged a row. Each epoch has a higher one. */
+  /** The highest timeline that has acknowledged a row. Each change of primary brings a higher one. */
   timeline: number;
 }
 

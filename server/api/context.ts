@@ -29,7 +29,7 @@ import {
   proposeLimitsFor,
   shortDigestOf,
 } from "../request/mod.ts";
-import type { Router } from "../router/mod.ts";
+import type { AttachedRouters, Router } from "../router/mod.ts";
 import {
   encodePartOperation,
   IDEMPOTENCY_OK,
@@ -155,6 +155,8 @@ export interface NodeContext {
   readonly logLevel: LogLevelControl;
   /** The router; null where the node has none. */
   router(): Router | null;
+  /** The routers that run alone; null on a witness. */
+  attachedRouters(): AttachedRouters | null;
   /** Records a proposal's outcome: the error code, or null if it was applied. */
   proposalEnded(code: RaftErrorCode | null): void;
   /** Runs an operation on the leader, local or remote, unless the call's deadline has passed. */

@@ -24,6 +24,7 @@ import {
   optionalIntegerParameter,
   respondWith,
 } from "./define_route.ts";
+import { askMoveRisks } from "./router.ts";
 
 const REPORT_LINES = 1000;
 
@@ -42,9 +43,10 @@ export function doctorRoutes(context: NodeContext): Route[] {
           cluster.members,
           (id) => context.askMember(id, "facts", null),
         );
+        const risks = await askMoveRisks(context).catch(() => undefined);
         return respondWith(
           DOCTOR_RESPONSE,
-          diagnoseCluster(factsOf(context, cluster, facts)),
+          diagnoseCluster({ ...factsOf(context, cluster, facts), risks }),
         );
       },
     }),

@@ -75,6 +75,10 @@ export function healthRoutes(
 }
 
 function ready(context: NodeContext): RouteResponse {
+  // A load balancer would otherwise send no readers to the standby that this node offers them.
+  const offersStandby = !context.isStopping() &&
+    context.attachedRouters()?.source.routes().table.lastResort;
+  if (offersStandby) return respondWith(READY_RESPONSE, { ready: true });
   const reason = notReadyReason(context) ?? postgresNotReadyReason(
     context.kind === "witness"
       ? null

@@ -1,11 +1,12 @@
 import * as v from "valibot";
 import { shareResult } from "../../base/mod.ts";
 import type { Route } from "../http/mod.ts";
-import type { LocalSessions } from "../inspect/mod.ts";
 import { MAX_AUDIT_ENTRIES } from "../observe/mod.ts";
 import { hasRight, Problem, requireTimeLeft } from "../request/mod.ts";
+import { backendKeysOf } from "../router/mod.ts";
 import {
   AUDIT_RESPONSE,
+  type JsonOf,
   LOG_PAGE_RESPONSE,
   MAX_LOG_PAGE_LINES,
   type MemberJson,
@@ -13,7 +14,7 @@ import {
   SIGNAL_RESPONSE,
   SLOTS_RESPONSE,
 } from "../schemas/mod.ts";
-import { askEachMember, type GatheredAnswers } from "./ask_members.ts";
+import { askEachMember } from "./ask_members.ts";
 import { clusterToJson } from "./cluster.ts";
 import type { NodeContext } from "./context.ts";
 import {
@@ -26,6 +27,7 @@ import {
   respondWith,
   stringParameter,
 } from "./define_route.ts";
+import { askRouters } from "./router.ts";
 
 const DEFAULT_LINES = 50;
 /** Each look at the sessions opens a connection on every member, and many pages may look. */
@@ -117,14 +119,41 @@ function slotsRoute(context: NodeContext): Route {
 }
 
 function sessionsRoute(context: NodeContext): Route {
-  const gather = (
+  const gather = async (
     node: number | null,
     pid: number | null,
-  ): Promise<GatheredAnswers<LocalSessions>> =>
-    askEachMember(
+  ): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
+    const { answers, missing } = await askEachMember(
       chosenMembers(context, node),
       (id) => context.askMember(id, "sessions", { pid }),
     );
+    const listed = answers.flatMap(({ answer, ...member }) =>
+      answer.sessions.map(({ client_port: port, ...one }) => ({
+        session: { ...member, ...one },
+        keys: backendKeysOf(member.member_id, one.pid, {
+          host: one.client ?? "",
+          port: port ?? 0,
+        }),
+      }))
+    );
+    const { clients } = await askRouters(context, {
+      kind: "clients",
+      backends: listed.flatMap(({ keys }) => keys),
+    });
+    return {
+      sessions: listed.map(({ session, keys: [byPid, byPort] }) => {
+        const client = clients[byPid] ?? clients[byPort];
+        return client
+          ? { ...session, client, router: session.client }
+          : { ...session, router: null };
+      }),
+      totals: answers.map(({ answer, ...member }) => ({
+        ...member,
+        sessions: answer.total,
+      })),
+      missing,
+    };
+  };
   const gatherShared = shareResult(async () => await gather(null, null), {
     nowMs: () => context.nowMs(),
     forMs: SHARED_SESSIONS_MS,
@@ -145,21 +174,15 @@ function sessionsRoute(context: NodeContext): Route {
     },
     answers: jsonAnswers(SESSIONS_RESPONSE),
     handle: async ({ query: { node, pid, shared } }, { identity }) => {
-      const { answers, missing } = shared && node === null && pid === null
+      const found = shared && node === null && pid === null
         ? await gatherShared()
         : await gather(node, pid);
       const hidden = hasRight(identity, "administer")
         ? {}
         : { statement: null };
       return respondWith(SESSIONS_RESPONSE, {
-        sessions: answers.flatMap(({ answer, ...member }) =>
-          answer.sessions.map((one) => ({ ...member, ...one, ...hidden }))
-        ),
-        totals: answers.map(({ answer, ...member }) => ({
-          ...member,
-          sessions: answer.total,
-        })),
-        missing,
+        ...found,
+        sessions: found.sessions.map((one) => ({ ...one, ...hidden })),
       });
     },
   });

@@ -1,6 +1,7 @@
 import type * as v from "valibot";
 import { formatLsn } from "../../base/mod.ts";
 import {
+  continuesTimeline,
   copyOfName,
   type DataMember,
   grantOf,
@@ -250,6 +251,7 @@ function historyOf(
     const grant = grantOf(state, epoch);
     const ended = grant && grantOf(state, grant.parent);
     if (!ended || promotedAtMs === null) return [];
+    if (continuesTimeline(state, grant)) return [];
     return [[
       ended.timeline,
       grant.startLsn,

@@ -7,6 +7,7 @@ import {
   durationType,
   enumSettingType,
   integerType,
+  NAME_TYPE,
   optionalType,
 } from "./value_types.ts";
 
@@ -100,6 +101,13 @@ export const ROUTER_SETTINGS = {
     default: "true",
     help: "Whether read_only leads to the primary while no standby can be read",
   }),
+  readOnlyWithoutLeader: defineSetting({
+    key: "read_only_without_leader",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether read_only leads to this node's own standby while the node knows no leader",
+  }),
   proxyProtocol: defineSetting({
     key: "proxy_protocol",
     type: BOOLEAN_TYPE,
@@ -113,6 +121,13 @@ export const ROUTER_SETTINGS = {
     default: "terminate",
     help:
       "Whether the router ends clients' TLS, so that their sessions can move",
+  }),
+  passthroughName: defineSetting({
+    key: "passthrough_name",
+    type: NAME_TYPE,
+    default: "passthrough",
+    help:
+      "A client's TLS passes through to PostgreSQL if the host name that it gives begins with this label",
   }),
   quietTimeoutMs: defineSetting({
     key: "quiet_timeout",
@@ -132,7 +147,8 @@ export const ROUTER_SETTINGS = {
     key: "session_settings",
     type: CUSTOM_SETTINGS_TYPE,
     default: "",
-    help: "Custom settings, such as app.tenant, that move with a session",
+    help:
+      "Custom settings that move with a session although nothing names them, besides pgraft.session_settings",
   }),
   readAfter: defineSetting({
     key: "read_after",

@@ -1,4 +1,8 @@
-import { commandWord, quoteIdentifier } from "../../base/mod.ts";
+import {
+  commandWord,
+  formatRoundedBytes,
+  quoteIdentifier,
+} from "../../base/mod.ts";
 import {
   type Diagnoses,
   doctorProblem,
@@ -155,4 +159,37 @@ export function* diagnoseDatabase(facts: ClusterFacts): Diagnoses {
       `psql ${options} -d postgres -c ${reset}`,
     );
   }
+}
+
+/** What ends sessions in a switchover, in each database as a whole. */
+export function* diagnoseMoves({ risks }: ClusterFacts): Diagnoses {
+  for (const { database, reason, text } of risks?.obstacles ?? []) {
+    yield doctorWarning(
+      null,
+      `A switchover ends every session of the database ${database}, because it ${text}. If that is needless, declare it`,
+      reason === "computed_setting"
+        ? "pgraft ctl config set pgraft.session_settings=NAMES pgraft.session_settings_complete=on"
+        : "pgraft ctl config set pgraft.stateless=NAMES",
+    );
+  }
+  for (const { database, relation, bytes, cache } of risks?.unlogged ?? []) {
+    if (cache) continue;
+    yield doctorWarning(
+      null,
+      `${relation} in the database ${database} is unlogged and has ${
+        formatRoundedBytes(bytes)
+      }. A change of primary empties it, and ends the sessions that could use it. Make it logged, or if it is a cache, say so`,
+      "pgraft ctl config set pgraft.unlogged_caches=NAMES",
+    );
+  }
+  const skipped = [
+    ...risks?.unexamined.map(({ database }) => database) ?? [],
+    ...risks?.next ? [`those from ${risks.next} on`] : [],
+  ];
+  if (skipped.length === 0) return;
+  yield doctorWarning(
+    null,
+    `These databases were not examined: ${skipped.join(", ")}`,
+    "pgraft ctl switchover --dry-run",
+  );
 }

@@ -9,6 +9,7 @@ import {
 import {
   diagnoseArchiver,
   diagnoseDatabase,
+  diagnoseMoves,
   diagnoseRetainedWal,
   diagnoseSlots,
   diagnoseWraparound,
@@ -27,12 +28,13 @@ import {
 
 /** Whether each kind of facts came from every member. */
 function completeness(
-  { cluster, members, missing }: ClusterFacts,
-): Record<"state" | "machines" | "databases" | "clocks", boolean> {
+  { cluster, members, missing, risks }: ClusterFacts,
+): Record<"state" | "machines" | "databases" | "clocks" | "risks", boolean> {
   const machines = missing.length === 0;
   return {
     state: cluster.has_quorum,
     machines,
+    risks: risks?.unexamined.length === 0 && risks.next === null,
     databases: machines && members.every((one) => one.databaseError === null),
     clocks: machines &&
       members.every(({ links }) =>
@@ -57,6 +59,7 @@ const CHECKS: readonly (readonly [
   ["slots", diagnoseSlots, "databases"],
   ["settings", diagnoseSettings, "machines"],
   ["database", diagnoseDatabase, "databases"],
+  ["sessions", diagnoseMoves, "risks"],
   ["backups", diagnoseBackups, "state"],
 ];
 

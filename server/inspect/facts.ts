@@ -1,6 +1,7 @@
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import type { DiskUsage } from "../observe/mod.ts";
 import type { ClusterJson } from "../schemas/mod.ts";
+import type { MoveRisks } from "./move_risks.ts";
 import type { LocalSlot } from "./slots.ts";
 
 /** What a member found when it tried one port of another. */
@@ -86,6 +87,8 @@ export interface ClusterFacts {
   /** Null while the cluster's configuration has no rules of its own. */
   readonly hba: readonly NamedHbaRule[] | null;
   readonly members: readonly ExaminedMember[];
+  /** Absent if the primary was not asked, or did not answer. */
+  readonly risks?: MoveRisks | undefined;
   readonly missing: readonly {
     readonly member: string;
     readonly why: string;

@@ -18,6 +18,7 @@ export {
   pageOfAgentLog,
   readServerLogPage,
 } from "./logs.ts";
+export * from "./move_risks.ts";
 export type * from "./questions.ts";
 export {
   type RedactableConfig,

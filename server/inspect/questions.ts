@@ -1,3 +1,5 @@
+import type { AuditEntry } from "../observe/mod.ts";
+import type { SessionAnswer, SessionQuery } from "../router/mod.ts";
 import type {
   ChartSampleJson,
   DatabasesJson,
@@ -5,11 +7,10 @@ import type {
   SignalJson,
   UsersJson,
 } from "../schemas/mod.ts";
-import type { AuditEntry } from "../observe/mod.ts";
-import type { SessionSurvey } from "../router/mod.ts";
 import type { CatalogChange } from "./catalog.ts";
 import type { MemberFacts } from "./facts.ts";
 import type { LogPageRequest } from "./logs.ts";
+import type { MoveRisks } from "./move_risks.ts";
 import type { LocalSessions, SignalTarget } from "./sessions.ts";
 import type { LocalSlot } from "./slots.ts";
 import type { MemberVitals } from "./vitals.ts";
@@ -37,8 +38,10 @@ export interface MemberQuestions {
   verifier: [{ readonly user: string }, string | null];
   flush_position: [{ readonly epoch: number }, number | null];
   await_replay: [{ readonly epoch: number; readonly lsn: number }, number];
-  /** Whether the sessions of the member's router could move. */
-  survey: [null, SessionSurvey];
+  /** About the sessions of the member's router, and of the routers that run alone and follow it. */
+  routers: [SessionQuery, SessionAnswer];
+  /** Asked of the primary. */
+  move_risks: [{ readonly from: string }, MoveRisks];
 }
 
 /** Asks a member, which may be this node. Rejects with a problem that names the member. */

@@ -19,7 +19,9 @@ const CANCELLED_WAIT = "WARNING:  canceling wait for synchronous replication";
 const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
 
 /** A session of this node. */
-export type LocalSession = Omit<SessionJson, "member" | "member_id">;
+export type LocalSession =
+  & Omit<SessionJson, "member" | "member_id" | "router">
+  & { readonly client_port: number | null };
 
 /** The sessions of this node's PostgreSQL. */
 export interface LocalSessions {
@@ -56,7 +58,7 @@ const SESSIONS = `
 with listed as (
   select pid, pg_catalog.pg_get_userbyid(usesysid) as "user",
     (select datname from pg_catalog.pg_database where oid = datid) as database,
-    application_name as application, client_addr as client, state,
+    application_name as application, client_addr as client, client_port, state,
     ${millisecondsSince("state_change")} as state_ms,
     ${millisecondsSince("xact_start")} as transaction_ms,
     wait_event_type || ':' || wait_event as wait, waits_for_standbys,

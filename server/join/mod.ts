@@ -4,9 +4,11 @@
  * @module
  */
 export {
+  type CertifiedNode,
   type ClusterAuthority,
   generateAuthority,
   generateTlsKey,
+  issueNodeCertificate,
 } from "./authority.ts";
 export * from "./client.ts";
 export {

@@ -1,5 +1,4 @@
 import { join } from "node:path";
-import { crashForDrill } from "../postgres/mod.ts";
 import {
   formatHostPort,
   type HostPort,
@@ -22,6 +21,7 @@ import {
   pageOfAgentLog,
   queryDatabaseFacts,
   queryDatabases,
+  queryMoveRisks,
   querySessions,
   querySlots,
   queryUsers,
@@ -35,6 +35,7 @@ import {
   type BootstrapPeer,
   queryBootstrapState,
 } from "../peers/mod.ts";
+import { crashForDrill } from "../postgres/mod.ts";
 import { Problem } from "../request/mod.ts";
 import type { ChartSampleJson } from "../schemas/mod.ts";
 import { hasJoined, type Node } from "./node.ts";
@@ -125,6 +126,8 @@ export function createMemberAnswers(
     samples: () => Promise.resolve(samples()),
     audit: ({ limit }) => Promise.resolve(auditedChanges().slice(-limit)),
     ...createRouterAnswers(node),
+    move_risks: ({ from }) =>
+      connected(() => queryMoveRisks(queryableInstance(node), CLOCK, from)),
     facts: () =>
       gatherFacts(
         node,

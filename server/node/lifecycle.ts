@@ -7,6 +7,7 @@ import {
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
+import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { WIRE_VERSION } from "../../raft/http/mod.ts";
 import { encodeKvOperation } from "../../raft/machines/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
@@ -68,7 +69,7 @@ import {
   configAfterRestore,
   forgetRestoreOnceFounded,
 } from "./restored_node.ts";
-import { startNodeRouter } from "./routing.ts";
+import { refreshRoutes, routerReportOf, startNodeRouter } from "./routing.ts";
 import { serviceStatus } from "./service_status.ts";
 import {
   createSqlServices,
@@ -363,9 +364,9 @@ async function beginHa(
       installer?.serverSeen();
     },
     takeReloadRequest: () => settings.takeReloadRequest(),
-    routerReport: () => node.router?.report() ?? null,
+    routerReport: () => routerReportOf(node),
     onAgentUpdate(): void {
-      node.router?.refreshRoutes();
+      refreshRoutes(node);
       recorder.observePostgres();
     },
   });
@@ -423,6 +424,7 @@ function watchLeadership(node: Node, recorder: EventRecorder): void {
     leaderId: 0,
     role: "follower",
   };
+  let routed: ClusterState | null = null;
   const look = (): void => {
     if (node.stopping.signal.aborted) return;
     // This runs for every batch of puts, and a full status() would cost as much as a put.
@@ -436,7 +438,9 @@ function watchLeadership(node: Node, recorder: EventRecorder): void {
     last = { term, leaderId, role };
     followRemoval(node, now);
     recorder.observe();
-    node.router?.applied();
+    if (node.machine.cluster() === routed) return;
+    routed = node.machine.cluster();
+    refreshRoutes(node);
   };
   raft.onChange(look);
 }

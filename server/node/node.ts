@@ -13,7 +13,6 @@ import {
 } from "../../raft/mod.ts";
 import type { NodeStage } from "../api/mod.ts";
 import type { BackupService } from "../backup/mod.ts";
-import type { BackupsJson } from "../schemas/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import type { HttpListenerStats } from "../http/mod.ts";
 import type { MemberAnswers } from "../inspect/mod.ts";
@@ -46,7 +45,8 @@ import {
   type LocalPostgres,
   postgresStatus,
 } from "../postgres/mod.ts";
-import type { Router } from "../router/mod.ts";
+import type { AttachedRouters, Router } from "../router/mod.ts";
+import type { BackupsJson } from "../schemas/mod.ts";
 import { createNodeMachine, type NodeMachine } from "../state/mod.ts";
 import {
   type Certificates,
@@ -108,6 +108,8 @@ export interface Node {
   readonly activity: ActivityRecorder;
   /** Null if no router is configured or it has not started yet. */
   router: Router | null;
+  /** The routers that run alone; null on a witness. */
+  attachedRouters: AttachedRouters | null;
   /** The events of this node and its cluster. */
   readonly journal: EventJournal;
   /** Traces requests; null where that is off. */
@@ -224,6 +226,7 @@ export async function openNode(
     answers: null,
     activity: createActivityRecorder(() => relay.traffic),
     router: null,
+    attachedRouters: null,
     journal,
     tracing,
     credentials,

@@ -73,6 +73,7 @@ export function createNodeContext(
     superuser: config.postgresql.superuser,
     instance: () => node.local?.instance ?? null,
     router: () => node.router,
+    attachedRouters: () => node.attachedRouters,
     peer: (id) => {
       const stats = node.relay.http().stats().get(id);
       if (!stats) return null;

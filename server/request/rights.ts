@@ -1,8 +1,8 @@
 /**
- * The access rights, each including those before it: read state; run routine operations and write keys and entries;
- * do and see everything.
+ * The access rights. The first three each include those before: read state; run routine operations and write keys and
+ * entries; do and see everything. The last is only that of a router that runs alone.
  */
-export const RIGHTS = ["read", "operate", "administer"] as const;
+export const RIGHTS = ["read", "operate", "administer", "route"] as const;
 
 /** One of {@linkcode RIGHTS}. */
 export type Right = typeof RIGHTS[number];
@@ -44,5 +44,8 @@ export function hasRight(
   { right: own }: CallerIdentity,
   right: Right,
 ): boolean {
+  if (own === "route" || right === "route") {
+    return own === right || own === "administer";
+  }
   return own !== null && RIGHTS.indexOf(own) >= RIGHTS.indexOf(right);
 }

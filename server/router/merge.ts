@@ -1,9 +1,7 @@
 import {
-  type CancelLookupResult,
   CLIENT_REFUSAL_REASONS,
   type RouterStats,
   SESSION_END_REASONS,
-  type SessionSurvey,
   type StopProgress,
   type TargetCount,
 } from "./loop/mod.ts";
@@ -49,20 +47,10 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
     bytesFromClients: sum(({ bytesFromClients }) => bytesFromClients),
     bytesFromServers: sum(({ bytesFromServers }) => bytesFromServers),
     moved: sum(({ moved }) => moved),
-    survey: mergeSurveys(parts.map(({ survey }) => survey)),
   };
 }
 
-/** Adds up the surveys of several loops or routers. */
-export function mergeSurveys(parts: readonly SessionSurvey[]): SessionSurvey {
-  const merged: Record<string, number> = {};
-  for (const [verdict, count] of parts.flatMap((one) => Object.entries(one))) {
-    merged[verdict] = (merged[verdict] ?? 0) + count;
-  }
-  return merged;
-}
-
-/** Merges the loops' progress before a stop. The router is as far as its slowest loop, but holds as soon as one does. */
+/** Merges the progress of loops or routers before a stop. Together they are as far as the slowest, but hold as soon as one does. */
 export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
   const stop = parts[0]?.stop ?? null;
   const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
@@ -71,7 +59,6 @@ export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
   return {
     stop,
     stage: isHolding && slowest !== "held" ? "holding" : slowest,
-    listeners: parts.reduce((sum, { listeners }) => sum + listeners, 0),
   };
 }
 
@@ -83,19 +70,4 @@ function mergeSessions(counts: readonly TargetCount[]): TargetCount[] {
     merged.set(key, { ...one, count });
   }
   return [...merged.values()];
-}
-
-/**
- * Merges the loops' results of a cancel lookup.
- *
- * @param parts The result of each loop.
- * @returns Whether any loop adopted the request, and all candidate servers.
- */
-export function mergeCancelLookups(
-  parts: readonly CancelLookupResult[],
-): CancelLookupResult {
-  return {
-    isTaken: parts.some(({ isTaken }) => isTaken),
-    targets: parts.flatMap(({ targets }) => targets),
-  };
 }

@@ -1,5 +1,5 @@
 import type { RouterStats } from "./loop/mod.ts";
-import { mergeCancelLookups, mergeProgress, mergeStats } from "./merge.ts";
+import { mergeProgress, mergeStats } from "./merge.ts";
 import { assertEquals } from "@std/assert";
 
 /** A loop of whose figures each is a multiple of `unit`. */
@@ -34,9 +34,9 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
       cancelled_wait: 0,
       not_moved: unit,
       read_after: 0,
+      lost_state: 0,
     },
     moved: unit,
-    survey: { movable: unit, cursor: 2 * unit },
     heldCancels: 7 * unit,
     droppedCancels: 8 * unit,
     bytesFromClients: 8 * unit,
@@ -70,17 +70,6 @@ Deno.test("mergeStats() adds up what loops did, and takes the longest of what th
   );
 });
 
-Deno.test("mergeCancelLookups() says that a request was taken over where one loop says so", () => {
-  const target = { member: 1, epoch: 7, host: "10.0.0.1", port: 5432 };
-  const no = { isTaken: false, targets: [target] };
-  const yes = { isTaken: true, targets: [] };
-  assertEquals(mergeCancelLookups([no, no]), {
-    isTaken: false,
-    targets: [target, target],
-  });
-  assertEquals(mergeCancelLookups([no, yes]).isTaken, true);
-});
-
 Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as one does", () => {
   for (
     const [one, other, otherStop, merged] of [
@@ -93,10 +82,10 @@ Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as o
   ) {
     assertEquals(
       mergeProgress([
-        { stop: "a", stage: one, listeners: 1 },
-        { stop: otherStop, stage: other, listeners: 2 },
+        { stop: "a", stage: one },
+        { stop: otherStop, stage: other },
       ]),
-      { stop: "a", stage: merged, listeners: 3 },
+      { stop: "a", stage: merged },
     );
   }
 });

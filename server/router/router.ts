@@ -1,373 +1,398 @@
-import { isIP } from "node:net";
 import { lookup } from "node:dns/promises";
+import { isIP } from "node:net";
 import {
   type Clock,
   createTasks,
   every,
   type HostPort,
+  invariant,
   messageOf,
-  type Tasks,
+  present,
+  withTimeout,
 } from "../../base/mod.ts";
-import type { ClusterState, Epoch, MemberId } from "../../pg/cluster/mod.ts";
-import {
-  isStopPrepared,
-  type Observations,
-  plannedStopOf,
-  type RouterReport,
-} from "../../pg/policy/mod.ts";
+import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
 import { type CancelGate, createCancelGate } from "./cancel_gate.ts";
+import { watchCertificates } from "./certificate_watch.ts";
 import { createHostResolver, type HostResolver } from "./host_resolver.ts";
 import type {
+  CancelLookupResult,
+  CancelRequest,
   HbaCheckSettings,
   ListeningPorts,
+  LoopQuestion,
   LoopSettings,
   RouteLease,
   RouterCertificates,
   RouterStats,
-  SessionSurvey,
+  SessionAnswer,
+  SessionQuery,
   StopProgress,
 } from "./loop/mod.ts";
-import { watchCertificates } from "./certificate_watch.ts";
-import { type AgentQueries, createLoopAnswers } from "./loop_answers.ts";
-import {
-  computeRoutingTable,
-  EMPTY_ROUTING_TABLE,
-  hbaTextsOf,
-  type RoutingTable,
-} from "./routes/mod.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTable } from "./routes/mod.ts";
 import {
   startThreadPool,
   type ThreadPool,
   type ThreadPoolEvent,
 } from "./thread_pool.ts";
 
-/** The router's dependencies on its node. */
-export interface RouterDependencies {
-  readonly clock: Clock;
-  /** The replicated state as it is applied here. */
-  state(): ClusterState;
-  /** The agents' latest reports; null until this node runs as a member. */
-  observations(): Observations | null;
-  /** Resolves once everything that was committed before the call is applied here. */
-  confirm(timeoutMs: number): Promise<void>;
-  /** Returns which backends of a member wait for synchronous replication. */
-  syncWaiters(
-    member: MemberId,
-  ): Promise<ReadonlySet<number>>;
-  readonly agents: AgentQueries;
-  /** Called when {@linkcode Router.report} has changed. */
-  onReport(): void;
+/** A routing table, and the pg_hba rules that it names by version. */
+export interface Routes {
+  readonly table: RoutingTable;
+  readonly hba: ReadonlyMap<number, string>;
 }
 
-/** The router's part of the node configuration. */
-export interface RouterConfig {
-  readonly id: MemberId;
-  /** PostgreSQL's certificates; null without TLS. */
+/** What a router knows of its cluster: through its own node, or through the API of any. */
+export interface RouteSource {
+  routes(): Routes;
+  /** Resolves once the routes reflect everything that was committed before the call. */
+  confirm(): Promise<void>;
+  /** It never rejects. */
+  answer(question: LoopQuestion): Promise<string | null>;
+}
+
+/** Options of {@linkcode Router.start}. */
+export interface RouterOptions {
+  readonly settings: Omit<
+    NodeConfig["router"],
+    "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader"
+  >;
+  /** The router's certificate and the authority of PostgreSQL's; null without TLS. */
   readonly certificates: RouterCertificates | null;
-  readonly router: NodeConfig["router"];
-  readonly raft: Pick<NodeConfig["raft"], "electionTimeoutMs">;
   /** The servers' client authentication rules. */
   readonly access: HbaCheckSettings;
-}
-
-/** A node's router. */
-export interface Router {
-  /** The listening ports. */
-  readonly ports: ListeningPorts;
-  /** Recomputes the routes. Call it when the state or a report may have changed. */
-  refreshRoutes(): void;
-  /** Recomputes the routes if the state changed. Call it after log entries are applied. */
-  applied(): void;
-  /** Collects current statistics. */
-  stats(): Promise<RouterStats>;
-  /** Asks the sessions on the primary whether they could move. */
-  survey(): Promise<SessionSurvey>;
-  /** The router's part of this node's reports. */
-  report(): RouterReport;
-  /** The last collected statistics, or null. */
-  lastStats(): RouterStats | null;
-  /** Stops or resumes accepting sessions. Established sessions continue. */
-  setDrained(isDrained: boolean): Promise<RouterStats>;
-  /** Stops the router and ends all its sessions. */
-  stop(): Promise<void>;
+  readonly electionTimeoutMs: number;
+  readonly clock: Clock;
+  readonly source: RouteSource;
+  /** Called when {@linkcode Router.report} has changed. */
+  onReport(): void;
 }
 
 /** Route refreshes per election timeout. With several, one may be late. */
 const REFRESHES_PER_TIMEOUT = 4;
 /** Lease renewals per election timeout, while sessions need the lease. */
 const CONFIRMATIONS_PER_TIMEOUT = 3;
-const STATS_TIMEOUT_MS = 2000;
-const SURVEY_TIMEOUT_MS = 3500;
+/** A survey takes three seconds at most. */
+const ANSWER_TIMEOUT_MS = 3300;
 /** What the loops may take beyond their own time limits before a stop. */
 const STOP_SLACK_MS = 1000;
 /** The maximum number of threads if none is configured. */
 const MAX_DEFAULT_THREADS = 8;
 /** The delay before a restart after the threads have failed. */
 const RESTART_MS = 1000;
-/** The maximum number of concurrent statistics requests. */
-const MAX_STATS_REQUESTS = 1000;
-
-const NO_PROGRESS: StopProgress = { stop: null, stage: "held", listeners: 0 };
+/** The maximum number of concurrent requests to the loops. */
+const MAX_REQUESTS = 1000;
+const NO_PROGRESS: StopProgress = { stop: null, stage: "held" };
 
 const LOG = logger("router");
 
-interface RouterRun {
-  readonly ports: RouterDependencies;
-  readonly config: RouterConfig;
-  readonly settings: LoopSettings;
-  readonly resolver: HostResolver;
-  pool: ThreadPool | null;
-  table: string;
-  state: ClusterState | null;
-  /** The current route lease. */
-  lease: RouteLease;
-  /** Whether a loop has requested a renewal. */
-  isLeaseWanted: boolean;
-  confirming: Promise<void> | null;
-  isDrained: boolean;
-  readonly stopping: AbortController;
-  progress: StopProgress;
-  /** The planned stop that is prepared, and since when. */
-  prepared: { readonly id: string | null; readonly sinceMs: number };
-  hasCertificates: boolean;
-  readonly answer: ReturnType<typeof createLoopAnswers>;
+type LoopReply = Extract<ThreadPoolEvent, { kind: "stats" | "result" }>;
+
+/** Keeps the threads that relay sessions supplied with routes, and answers their questions. */
+export class Router {
+  readonly #options: RouterOptions;
+  readonly #settings: LoopSettings;
+  readonly #resolver: HostResolver;
+  readonly #cancelGate: CancelGate;
+  readonly #stopping = new AbortController();
   /** The answers that are under way, and the watch of the certificates. */
-  readonly tasks: Tasks;
-  last: RouterStats | null;
-  sequence: number;
-  readonly statsRequests: Map<number, (stats: RouterStats) => void>;
-  readonly cancelGate: CancelGate;
-}
+  readonly #tasks = createTasks();
+  readonly #requests = new Map<number, (reply: LoopReply) => void>();
+  #pool: ThreadPool | null = null;
+  #ports: ListeningPorts = { read_write: null, read_only: null };
+  #table = EMPTY_ROUTING_TABLE;
+  #sentTable = "";
+  #lease: RouteLease = { untilMs: -Infinity, renewMs: -Infinity };
+  #isLeaseWanted = false;
+  #confirming: Promise<void> | null = null;
+  #isDrained = false;
+  #hasCertificates = false;
+  #progress = NO_PROGRESS;
+  #lastStats: RouterStats | null = null;
+  #sequence = 0;
 
-/**
- * Starts a node's router, if one is configured.
- *
- * @param config The node's configuration.
- * @param ports The dependencies on the node.
- * @returns The router; null where no port is set.
- * @throws {Error} When it can't listen.
- */
-export async function startRouter(
-  config: RouterConfig,
-  ports: RouterDependencies,
-): Promise<Router | null> {
-  const { readWrite, readOnly } = config.router;
-  if (readWrite === null && readOnly === null) return null;
-  const run = createRouterRun(config, ports, await settingsOf(config));
-  const doors = await startThreads(run);
-  followCertificates(run);
-  const everyMs = config.raft.electionTimeoutMs / REFRESHES_PER_TIMEOUT;
-  const timer = every(ports.clock, everyMs, () => tick(run));
-  return {
-    ports: doors,
-    refreshRoutes: () => refreshRoutes(run),
-    applied: () => {
-      if (ports.state() !== run.state) refreshRoutes(run);
-    },
-    stats: async () => {
-      const { pool } = run;
-      if (pool && pool.nowMs() >= run.lease.renewMs) await confirm(run);
-      return await requestStats(run);
-    },
-    survey: async () => (await requestStats(run, true)).survey,
-    report: () => ({
-      ...run.progress,
-      patienceMs: config.router.quietTimeoutMs + config.router.holdTimeoutMs +
-        STOP_SLACK_MS,
-    }),
-    lastStats: () => run.last,
-    setDrained: (isDrained) => {
-      run.isDrained = isDrained;
-      run.pool?.send({ kind: "drain", isDrained });
-      LOG.info(
-        isDrained
-          ? "The router is drained and accepts no new sessions"
-          : "The router accepts sessions again",
-      );
-      return requestStats(run);
-    },
-    stop: async () => {
-      run.stopping.abort();
-      timer.cancel();
-      await run.pool?.stop();
-      await run.confirming;
-      await run.cancelGate.idle();
-      await run.tasks.settled();
-    },
-  };
-}
-
-function createRouterRun(
-  config: RouterConfig,
-  ports: RouterDependencies,
-  settings: LoopSettings,
-): RouterRun {
-  const stopping = new AbortController();
-  const run: RouterRun = {
-    ports,
-    config,
-    settings,
-    resolver: createHostResolver(
-      () => ports.clock.nowMs(),
-      () => refreshRoutes(run),
-    ),
-    pool: null,
-    table: "",
-    state: null,
-    lease: { untilMs: -Infinity, renewMs: -Infinity },
-    isLeaseWanted: false,
-    confirming: null,
-    isDrained: false,
-    stopping,
-    progress: NO_PROGRESS,
-    prepared: { id: null, sinceMs: 0 },
-    hasCertificates: false,
-    answer: createLoopAnswers({
-      ...ports,
-      id: config.id,
-      waitTimeoutMs: settings.waitTimeoutMs,
-      signal: stopping.signal,
-      confirm: () => ports.confirm(config.raft.electionTimeoutMs),
-    }),
-    tasks: createTasks(),
-    last: null,
-    sequence: 0,
-    statsRequests: new Map(),
-    cancelGate: createCancelGate({
-      clock: ports.clock,
-      isLive: (epoch) => isLive(run, epoch),
-      syncWaiters: ports.syncWaiters,
+  private constructor(options: RouterOptions, settings: LoopSettings) {
+    const { clock, source } = options;
+    this.#options = options;
+    this.#settings = settings;
+    this.#resolver = createHostResolver(
+      () => clock.nowMs(),
+      () => this.refreshRoutes(),
+    );
+    this.#cancelGate = createCancelGate({
+      clock,
+      isLive: (epoch) =>
+        !this.#stopping.signal.aborted && this.#table.epoch === epoch,
+      syncWaiters: async (member) => {
+        const pids = await source.answer({ kind: "sync_waiters", member });
+        return new Set(present(pids, "an answer").split(",").map(Number));
+      },
       settle: ({ loop, id }, verdict) =>
-        run.pool?.sendTo(loop, { kind: "cancel", id, verdict }),
-    }),
-  };
-  return run;
-}
-
-function followCertificates(run: RouterRun): void {
-  const { config: { certificates, router }, ports: { clock }, stopping } = run;
-  if (certificates === null || router.tls === "passthrough") return;
-  run.tasks.own(watchCertificates(certificates, {
-    clock,
-    signal: stopping.signal,
-    onChange: () => {
-      run.hasCertificates = true;
-      sendCertificates(run);
-    },
-  }));
-}
-
-function sendCertificates({ pool, config, hasCertificates }: RouterRun): void {
-  const files = config.certificates;
-  if (files && hasCertificates) pool?.send({ kind: "certificates", files });
-}
-
-async function startThreads(run: RouterRun): Promise<ListeningPorts> {
-  run.table = "";
-  const pool = await startThreadPool(
-    run.settings,
-    (event, loop) => handlePoolEvent(run, event, loop),
-  );
-  run.pool = pool;
-  const { read_write: readWrite, read_only: readOnly } = pool.ports;
-  LOG.info("The router listens", { readWrite, readOnly });
-  pool.send({ kind: "drain", isDrained: run.isDrained });
-  sendCertificates(run);
-  refreshRoutes(run);
-  void pool.ended.then((why) => {
-    run.pool = null;
-    run.progress = NO_PROGRESS;
-    if (run.stopping.signal.aborted) return;
-    LOG.error("The router stopped unexpectedly and is restarting", {
-      reason: why,
+        this.#pool?.sendTo(loop, { kind: "cancel", id, verdict }),
     });
-    scheduleRestart(run);
-  });
-  return pool.ports;
-}
-
-function scheduleRestart(run: RouterRun): void {
-  run.ports.clock.after(RESTART_MS, () => {
-    if (run.stopping.signal.aborted) return;
-    startThreads(run).catch((error) => {
-      LOG.error(messageOf(error));
-      scheduleRestart(run);
-    });
-  });
-}
-
-function tick(run: RouterRun): void {
-  // An agent's silence causes no event, so poll.
-  refreshRoutes(run);
-  if (run.isLeaseWanted) void confirm(run);
-}
-
-/** Renews the lease. Concurrent callers share one renewal. */
-function confirm(run: RouterRun): Promise<void> {
-  return run.confirming ??= takeLease(run).finally(() => run.confirming = null);
-}
-
-/**
- * A linearizable read applies everything committed before it began. The lease ends one election timeout after that
- * start, so this node misses a change of primary for one election timeout at most.
- */
-async function takeLease(run: RouterRun): Promise<void> {
-  const { pool, config, ports } = run;
-  if (!pool) return;
-  const { electionTimeoutMs } = config.raft;
-  const startedMs = pool.nowMs();
-  try {
-    await ports.confirm(electionTimeoutMs);
-  } catch {
-    // The old lease expires. If a renewal is still wanted, the next tick retries.
-    return;
   }
-  run.isLeaseWanted = false;
-  run.lease = {
-    untilMs: startedMs + electionTimeoutMs,
-    renewMs: startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT,
-  };
-  refreshRoutes(run);
-  pool.send({ kind: "lease", ...run.lease });
-}
 
-/** Computes the routing table and sends it to the loops if it changed. */
-function refreshRoutes(run: RouterRun): void {
-  const { pool, ports, config, resolver } = run;
-  if (!pool) return;
-  const seen = ports.observations();
-  const state = ports.state();
-  run.state = state;
-  const { maxLagBytes, readOnlyFallback, maxLogins } = config.router;
-  const routes = seen === null
-    ? EMPTY_ROUTING_TABLE
-    : computeRoutingTable(state, seen, {
-      maxLagBytes,
-      readOnlyFallback,
-      maxLogins,
-      fileHba: config.access.hba,
-      preparedMs: preparedMsOf(run, seen),
+  /**
+   * Starts a router.
+   *
+   * @throws {Error} When it can't listen.
+   */
+  static async start(options: RouterOptions): Promise<Router> {
+    const { settings, certificates, electionTimeoutMs, clock } = options;
+    const router = new Router(options, {
+      ...settings,
+      access: options.access,
+      threads: settings.threads ||
+        Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
+      listen: {
+        read_write: await addressFor(settings.readWrite),
+        read_only: await addressFor(settings.readOnly),
+      },
     });
-  const table = resolveHosts(routes, resolver);
-  const text = JSON.stringify(table);
-  if (text === run.table) return;
-  run.table = text;
-  pool.send({
-    kind: "table",
-    table,
-    hba: hbaTextsOf(state, table.hbaVersions),
-  });
-}
+    await router.#startThreads();
+    const { signal } = router.#stopping;
+    const onChange = (): void => {
+      router.#hasCertificates = true;
+      router.#sendCertificates();
+    };
+    if (certificates) {
+      router.#tasks.own(
+        watchCertificates(certificates, { clock, signal, onChange }),
+      );
+    }
+    // An agent's silence causes no event, so poll.
+    const timer = every(
+      clock,
+      electionTimeoutMs / REFRESHES_PER_TIMEOUT,
+      () => {
+        router.refreshRoutes();
+        if (router.#isLeaseWanted) void router.#confirm();
+      },
+    );
+    signal.addEventListener("abort", timer.cancel);
+    return router;
+  }
 
-function preparedMsOf(run: RouterRun, seen: Observations): number {
-  const [state, nowMs] = [run.ports.state(), run.ports.clock.nowMs()];
-  const id = isStopPrepared(state, seen)
-    ? plannedStopOf(state)?.id ?? null
-    : null;
-  if (id !== run.prepared.id) run.prepared = { id, sinceMs: nowMs };
-  return nowMs - run.prepared.sinceMs;
+  /** The listening ports. */
+  get ports(): ListeningPorts {
+    return this.#ports;
+  }
+
+  /** Sends the routes to the loops if they have changed. */
+  refreshRoutes(): void {
+    if (!this.#pool) return;
+    const { table, hba } = this.#options.source.routes();
+    this.#table = resolveHosts(table, this.#resolver);
+    const text = JSON.stringify(this.#table);
+    if (text === this.#sentTable) return;
+    this.#sentTable = text;
+    this.#pool.send({ kind: "table", table: this.#table, hba });
+  }
+
+  /** Collects current statistics. */
+  async stats(): Promise<RouterStats> {
+    if (this.#pool && this.#pool.nowMs() >= this.#lease.renewMs) {
+      await this.#confirm();
+    }
+    return await this.#collectStats();
+  }
+
+  /** The last collected statistics, or null. */
+  lastStats(): RouterStats | null {
+    return this.#lastStats;
+  }
+
+  /** Asks all loops about their sessions. */
+  async query(query: SessionQuery): Promise<SessionAnswer> {
+    const reply = await this.#request({ kind: "query", query });
+    invariant(reply.kind === "result", "a query has a result");
+    return reply.result;
+  }
+
+  /** How far the router has come before a planned stop; null once it has stopped. */
+  report(): RouterReport | null {
+    const { quietTimeoutMs, holdTimeoutMs } = this.#settings;
+    const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
+    return this.#stopping.signal.aborted
+      ? null
+      : { ...this.#progress, patienceMs };
+  }
+
+  /** Stops or resumes accepting sessions. Established sessions continue. */
+  setDrained(isDrained: boolean): Promise<RouterStats> {
+    this.#isDrained = isDrained;
+    this.#pool?.send({ kind: "drain", isDrained });
+    LOG.info(
+      isDrained
+        ? "The router is drained and accepts no new sessions"
+        : "The router accepts sessions again",
+    );
+    return this.#collectStats();
+  }
+
+  /** Stops the router and ends all its sessions. */
+  async stop(): Promise<void> {
+    this.#stopping.abort();
+    await this.#pool?.stop();
+    await this.#confirming;
+    await this.#cancelGate.idle();
+    await this.#tasks.settled();
+  }
+
+  async #startThreads(): Promise<void> {
+    const pool = await startThreadPool(
+      this.#settings,
+      (event, loop) => this.#handle(event, loop),
+    );
+    this.#pool = pool;
+    this.#ports = pool.ports;
+    this.#sentTable = "";
+    LOG.info("The router listens", {
+      readWrite: pool.ports.read_write,
+      readOnly: pool.ports.read_only,
+    });
+    pool.send({ kind: "drain", isDrained: this.#isDrained });
+    this.#sendCertificates();
+    this.refreshRoutes();
+    void pool.ended.then((why) => {
+      this.#pool = null;
+      this.#progress = NO_PROGRESS;
+      if (this.#stopping.signal.aborted) return;
+      LOG.error("The router stopped unexpectedly and is restarting", {
+        reason: why,
+      });
+      this.#scheduleRestart();
+    });
+  }
+
+  #scheduleRestart(): void {
+    this.#options.clock.after(RESTART_MS, () => {
+      if (this.#stopping.signal.aborted) return;
+      this.#startThreads().catch((error) => {
+        LOG.error(messageOf(error));
+        this.#scheduleRestart();
+      });
+    });
+  }
+
+  #sendCertificates(): void {
+    const files = this.#options.certificates;
+    if (files && this.#hasCertificates) {
+      this.#pool?.send({ kind: "certificates", files });
+    }
+  }
+
+  /** Renews the lease. Concurrent callers share one renewal. */
+  #confirm(): Promise<void> {
+    return this.#confirming ??= this.#takeLease().finally(() =>
+      this.#confirming = null
+    );
+  }
+
+  /**
+   * A linearizable read applies everything committed before it began. The lease ends one election timeout after that
+   * start, so this router misses a change of primary for one election timeout at most.
+   */
+  async #takeLease(): Promise<void> {
+    const [pool, { source, electionTimeoutMs }] = [this.#pool, this.#options];
+    if (!pool) return;
+    const startedMs = pool.nowMs();
+    try {
+      await source.confirm();
+    } catch {
+      // The old lease expires. If a renewal is still wanted, the next tick retries.
+      return;
+    }
+    this.#isLeaseWanted = false;
+    this.#lease = {
+      untilMs: startedMs + electionTimeoutMs,
+      renewMs: startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT,
+    };
+    this.refreshRoutes();
+    pool.send({ kind: "lease", ...this.#lease });
+  }
+
+  #handle(event: ThreadPoolEvent, loop: number): void {
+    const pool = this.#pool;
+    switch (event.kind) {
+      case "stats":
+      case "result":
+        return this.#requests.get(event.sequence)?.(event);
+      case "wanted":
+        this.#isLeaseWanted = true;
+        return void this.#confirm();
+      case "progress":
+        this.#progress = event.progress;
+        return this.#options.onReport();
+      case "question":
+        return this.#tasks.own(
+          this.#options.source.answer(event.question).then((answer) =>
+            pool?.sendTo(loop, { kind: "answer", id: event.id, answer })
+          ),
+        );
+      case "seek":
+        return this.#tasks.own(
+          this.#seek(event).then(({ isTaken, members }) =>
+            pool?.sendTo(loop, {
+              kind: "sought",
+              id: event.id,
+              isTaken,
+              members,
+            })
+          ),
+        );
+      case "log":
+        return LOG[event.level](event.message, { ...event.fields });
+      case "cancel": {
+        const { id, pid, target: { member, epoch } } = event;
+        return this.#cancelGate.add({ loop, id, member, epoch, pid });
+      }
+    }
+  }
+
+  /** Hands a cancel request to this router's loops, and then to the other routers. */
+  async #seek({ pid, key }: CancelRequest): Promise<CancelLookupResult> {
+    const request = { kind: "cancel", pid, key } as const;
+    // Only a loop that holds the request for a commit takes that long.
+    const own = await this.query(request).catch(() => ({
+      isTaken: true,
+      members: [],
+    }));
+    if (own.isTaken) return own;
+    const answer = await this.#options.source.answer(request);
+    const others: CancelLookupResult = answer === null
+      ? own
+      : JSON.parse(answer);
+    return { ...others, members: [...own.members, ...others.members] };
+  }
+
+  async #collectStats(): Promise<RouterStats> {
+    const reply = await this.#request({ kind: "stats" });
+    invariant(reply.kind === "stats", "the loops answer with statistics");
+    return this.#lastStats = reply.stats;
+  }
+
+  async #request(
+    command: { kind: "stats" } | { kind: "query"; query: SessionQuery },
+  ): Promise<LoopReply> {
+    if (!this.#pool || this.#requests.size >= MAX_REQUESTS) {
+      throw new Error("The router is restarting or overloaded; try again");
+    }
+    const { promise, resolve } = Promise.withResolvers<LoopReply>();
+    const sequence = ++this.#sequence;
+    this.#requests.set(sequence, resolve);
+    this.#pool.send({ ...command, sequence });
+    const limits = {
+      clock: this.#options.clock,
+      timeoutMs: ANSWER_TIMEOUT_MS,
+      signal: this.#stopping.signal,
+    };
+    const reply = await withTimeout(promise, limits);
+    this.#requests.delete(sequence);
+    if (reply === null) throw new Error("The router does not answer");
+    return reply.value;
+  }
 }
 
 /** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
@@ -380,108 +405,21 @@ function resolveHosts(
     return target && host ? { ...target, host } : null;
   };
   const primary = resolve(routes.primary);
-  const why = routes.primary && !primary
-    ? `The address of ${routes.primary.host} is not known`
-    : routes.why;
   return {
     ...routes,
     primary,
-    why,
+    why: routes.primary && !primary
+      ? `The address of ${routes.primary.host} is not known`
+      : routes.why,
     standbys: routes.standbys.flatMap((one) => resolve(one) ?? []),
+    servers: routes.servers.flatMap((one) => resolve(one) ?? []),
     fallback: resolve(routes.fallback),
+    lastResort: resolve(routes.lastResort),
   };
 }
 
-function handlePoolEvent(
-  run: RouterRun,
-  event: ThreadPoolEvent,
-  loop: number,
-): void {
-  switch (event.kind) {
-    case "stats": {
-      run.last = event.stats;
-      run.statsRequests.get(event.sequence)?.(event.stats);
-      run.statsRequests.delete(event.sequence);
-      return;
-    }
-    case "wanted":
-      run.isLeaseWanted = true;
-      return void confirm(run);
-    case "progress":
-      run.progress = event.progress;
-      return run.ports.onReport();
-    case "question": {
-      const { pool } = run;
-      return run.tasks.own(
-        run.answer(event.question).then((answer) =>
-          pool?.sendTo(loop, { kind: "answer", id: event.id, answer })
-        ),
-      );
-    }
-    case "log":
-      return LOG[event.level](event.message, { ...event.fields });
-    case "cancel": {
-      const { id, pid, target: { member, epoch } } = event;
-      return run.cancelGate.add({ loop, id, member, epoch, pid });
-    }
-  }
-}
-
-/** Whether an epoch is open and the router is not stopping. */
-function isLive({ ports, stopping }: RouterRun, epoch: Epoch): boolean {
-  const { phase } = ports.state();
-  return !stopping.signal.aborted && phase.kind === "open" &&
-    phase.epoch === epoch;
-}
-
-async function requestStats(
-  run: RouterRun,
-  isSurvey = false,
-): Promise<RouterStats> {
-  const { pool, statsRequests, ports } = run;
-  if (!pool || statsRequests.size >= MAX_STATS_REQUESTS) {
-    throw new Error("The router is restarting or overloaded; try again");
-  }
-  const { promise, resolve, reject } = Promise.withResolvers<RouterStats>();
-  const sequence = ++run.sequence;
-  statsRequests.set(sequence, resolve);
-  const timer = ports.clock.after(
-    isSurvey ? SURVEY_TIMEOUT_MS : STATS_TIMEOUT_MS,
-    () => reject(new Error("The router does not answer")),
-  );
-  pool.send({ kind: "stats", sequence, isSurvey });
-  try {
-    return await promise;
-  } finally {
-    timer.cancel();
-    statsRequests.delete(sequence);
-  }
-}
-
-async function settingsOf(
-  { router, access }: RouterConfig,
-): Promise<LoopSettings> {
-  const { readWrite, readOnly, threads, ...rest } = router;
-  const ownThreads = Math.min(
-    navigator.hardwareConcurrency,
-    MAX_DEFAULT_THREADS,
-  );
-  return {
-    ...rest,
-    access,
-    threads: threads > 0 ? threads : ownThreads,
-    listen: {
-      read_write: await addressFor(readWrite),
-      read_only: await addressFor(readOnly),
-    },
-  };
-}
-
-async function addressFor(
-  place: HostPort | null,
-): Promise<HostPort | null> {
-  if (place === null) return null;
-  if (isIP(place.host) !== 0) return place;
+async function addressFor(place: HostPort | null): Promise<HostPort | null> {
+  if (place === null || isIP(place.host) !== 0) return place;
   const { address } = await lookup(place.host);
   return { host: address, port: place.port };
 }

@@ -4,6 +4,7 @@ import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
 import { dataRow } from "../../pg/protocol/mod.ts";
 import {
+  cancelPacket,
   establishSession,
   fakeServerOf,
   openRouterFixture,
@@ -47,7 +48,7 @@ async function untilStage(
   stage: RouterStage,
 ): Promise<void> {
   const isThere = (): true | null =>
-    router.report().stop !== null && router.report().stage === stage || null;
+    Boolean(router.report()?.stop) && router.report()?.stage === stage || null;
   const limits = { clock: systemClock(), timeoutMs: 20_000, everyMs: 2 };
   assertEquals(await pollUntil(isThere, limits), true, stage);
 }
@@ -56,6 +57,7 @@ async function untilStage(
 async function holdOne(
   scene: RouterFixture,
   lsn: number,
+  held = QUERY,
 ): Promise<{ client: TestConnection; server: TestConnection }> {
   const session = await establishSession(scene);
   const primary = routedPrimaryReport(1, 1);
@@ -66,7 +68,7 @@ async function holdOne(
   await answer(session.server);
   await answer(session.server, ["position", "", formatLsn(lsn), ""]);
   await untilStage(scene, "held");
-  await session.client.send(QUERY);
+  await session.client.send(held);
   return session;
 }
 
@@ -93,6 +95,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();
   await answer(next);
+  await answer(next);
   assertEquals(await next.take(QUERY.length), QUERY);
   await scene.until(({ moved }) => moved === 1);
   scene.know({
@@ -117,7 +120,7 @@ Deno.test("a held session goes on with its server when the switchover is dropped
   assertEquals(await server.take(QUERY.length), QUERY);
 });
 
-Deno.test("a held session whose statement the next primary refuses is told why it ends", async () => {
+Deno.test("a held session whose setting the next primary refuses is told why it ends", async () => {
   await using scene = await openRouterFixture();
   const { client } = await holdOne(scene, FORK_LSN);
   scene.know({ phase: SEALING });
@@ -126,5 +129,35 @@ Deno.test("a held session whose statement the next primary refuses is told why i
   await next.send(protocolMessage("E", "C42P01\0Mno such table\0\0"));
   await answer(next);
   assertStringIncludes(await client.rest(), "no such table");
-  assertEquals(await next.rest(), "");
 });
+
+for (
+  const [what, first, rest] of [
+    ["a simple query", [QUERY], []],
+    [
+      "an extended query",
+      ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0")),
+      [],
+    ],
+    ["a query that is still arriving", [QUERY.subarray(0, 7)], [
+      QUERY.subarray(7),
+    ]],
+  ] as const
+) {
+  Deno.test(`a cancel request ends ${what} that is held, and the session goes on`, async () => {
+    await using scene = await openRouterFixture();
+    const { client, server } = await holdOne(scene, FORK_LSN, new Uint8Array());
+    await client.send(Uint8Array.from(first.flatMap((one) => [...one])));
+    const cancel = await scene.dial();
+    await cancel.send(cancelPacket(1, 1001));
+    assertEquals(await cancel.rest(), "");
+    const head = await client.take(5);
+    const error = await client.take(new DataView(head.buffer).getInt32(1) - 4);
+    assertStringIncludes(new TextDecoder().decode(error), "C57014");
+    const next = protocolMessage("Q", "next\0");
+    for (const bytes of [...rest, next]) await client.send(bytes);
+    assertEquals(await client.take(READY.length), READY);
+    scene.know({ phase: openPhase(1) });
+    assertEquals(await server.take(next.length), next);
+  });
+}

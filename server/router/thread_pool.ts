@@ -1,19 +1,20 @@
 import { messageOf } from "../../base/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
-  type CancelLookupResult,
   type Libc,
   type ListeningPorts,
   type LoopSettings,
+  mergeSessionAnswers,
   openLibc,
   openSharedState,
   type RouterStats,
+  type SessionAnswer,
   type SharedState,
   type StopProgress,
   type ThreadCommand,
   type ThreadEvent,
 } from "./loop/mod.ts";
-import { mergeCancelLookups, mergeProgress, mergeStats } from "./merge.ts";
+import { mergeProgress, mergeStats } from "./merge.ts";
 import { openEventFd, type RouterThread, startThread } from "./thread.ts";
 
 /** The thread events that the pool passes on to the main thread's router. */
@@ -26,6 +27,8 @@ export type ThreadPoolEvent = Extract<
       | "cancel"
       | "log"
       | "question"
+      | "seek"
+      | "result"
       | "progress";
   }
 >;
@@ -56,7 +59,7 @@ interface ThreadPoolState {
   /** The last routing table, lease and certificates, which are replayed to threads that start later. */
   readonly lastCommands: Map<string, ThreadCommand>;
   readonly stats: PendingResponses<RouterStats>;
-  readonly lookups: PendingResponses<CancelLookupResult>;
+  readonly results: PendingResponses<SessionAnswer>;
   /** Each thread's last progress before a planned stop. */
   readonly progress: Map<number, StopProgress>;
   readonly ended: PromiseWithResolvers<string | null>;
@@ -93,7 +96,7 @@ export async function startThreadPool(
     handFds: [],
     lastCommands: new Map(),
     stats: new Map(),
-    lookups: new Map(),
+    results: new Map(),
     progress: new Map(),
     ended: Promise.withResolvers(),
     growing: null,
@@ -138,7 +141,7 @@ async function startLoop(
 }
 
 function broadcast(
-  { threads, lastCommands, stats }: ThreadPoolState,
+  { threads, lastCommands, stats, results }: ThreadPoolState,
   command: ThreadCommand,
 ): void {
   const { kind } = command;
@@ -147,6 +150,9 @@ function broadcast(
   }
   if (kind === "stats") {
     expectResponses(stats, `${command.sequence}`, threads.length);
+  }
+  if (kind === "query") {
+    expectResponses(results, `${command.sequence}`, threads.length);
   }
   // Only the first thread listens.
   const whom = kind === "drain" ? threads.slice(0, 1) : threads;
@@ -158,7 +164,7 @@ function handleThreadEvent(
   event: ThreadEvent,
   loop: number,
 ): void {
-  const { threads, onEvent } = pool;
+  const { onEvent } = pool;
   switch (event.kind) {
     case "crowded":
       pool.growing ??= addThread(pool).finally(() => pool.growing = null);
@@ -168,31 +174,24 @@ function handleThreadEvent(
       if (parts) onEvent({ ...event, stats: mergeStats(parts) }, loop);
       return;
     }
-    case "seek": {
-      const others = threads.filter((_, at) => at !== loop);
-      expectResponses(pool.lookups, `${loop} ${event.id}`, others.length);
-      for (const thread of others) thread.send({ ...event, asker: loop });
+    case "result": {
+      const parts = addResponse(
+        pool.results,
+        `${event.sequence}`,
+        event.result,
+      );
+      if (parts) {
+        onEvent({ ...event, result: mergeSessionAnswers(parts) }, loop);
+      }
       return;
     }
-    case "sought": {
-      const { asker, id } = event;
-      const parts = addResponse(pool.lookups, `${asker} ${id}`, event);
-      if (!parts) return;
-      const answer = {
-        kind: "sought",
-        id,
-        ...mergeCancelLookups(parts),
-      } as const;
-      return threads[asker]?.send(answer);
-    }
-    case "errand_done":
-      return threads[event.asker]?.send({ kind: "errand_done", id: event.id });
     case "progress": {
       pool.progress.set(loop, event.progress);
       const progress = mergeProgress([...pool.progress.values()]);
       return onEvent({ ...event, progress }, loop);
     }
     case "wanted":
+    case "seek":
     case "question":
     case "cancel":
     case "log":

@@ -21,6 +21,8 @@ const SETTINGS: LoopSettings = {
   proxyProtocol: false,
   quietTimeoutMs: 3000,
   holdTimeoutMs: 2000,
+  tls: "terminate",
+  passthroughName: "passthrough",
   sessionSettings: [],
   readAfter: "off",
 };

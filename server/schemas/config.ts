@@ -92,7 +92,7 @@ export const CONFIG_VERSIONS_RESPONSE = responseSchema(
 
 const TOKEN = v.object({
   name: v.string(),
-  right: v.picklist(["read", "operate", "administer"]),
+  right: v.picklist(["read", "operate", "administer", "route"]),
   created_at_ms: v.number(),
   expires_at_ms: described(
     v.nullable(v.number()),

@@ -29,7 +29,14 @@ const SESSION = v.object({
   user: v.nullable(v.string()),
   database: v.nullable(v.string()),
   application: v.string(),
-  client: v.nullable(v.string()),
+  client: described(
+    v.nullable(v.string()),
+    "The client's own address, also behind a router",
+  ),
+  router: described(
+    v.nullable(v.string()),
+    "The address of its router; null for a direct session",
+  ),
   state: described(v.nullable(v.string()), "As in pg_stat_activity"),
   state_ms: described(v.nullable(UINT), "The time in this state"),
   transaction_ms: v.nullable(UINT),
@@ -167,5 +174,34 @@ export const SURVEY_RESPONSE = responseSchema(
       count: UINT,
     })),
     missing: MISSING,
+  },
+);
+
+/** The answer of `GET /v1/router/risks`. */
+export const MOVE_RISKS_RESPONSE = responseSchema(
+  "What a change of primary would empty, and what keeps all sessions of a database from moving",
+  {
+    unlogged: described(
+      v.array(v.object({
+        database: v.string(),
+        relation: v.string(),
+        bytes: UINT,
+        cache: described(
+          v.boolean(),
+          "Whether pgraft.unlogged_caches names it",
+        ),
+      })),
+      "The unlogged relations that have content, the largest first",
+    ),
+    obstacles: v.array(v.object({
+      database: v.string(),
+      reason: v.string(),
+      text: described(v.string(), 'It continues the words "a session that"'),
+    })),
+    unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
+    next: described(
+      v.nullable(v.string()),
+      "The first database for which no time was left; ask again with it as from",
+    ),
   },
 );

@@ -125,6 +125,7 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     tracing: null,
     logLevel: createLogLevelControl("info", () => {}),
     router: () => null,
+    attachedRouters: () => null,
     proposalEnded: () => {},
     // Adding a member that does not exist would cost the cluster its quorum.
     order: () => Promise.reject(new Problem("conflict", "It stays alone")),

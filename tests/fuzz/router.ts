@@ -1,10 +1,5 @@
-import {
-  present,
-  type Random,
-  randomBelow,
-  systemClock,
-} from "../../base/mod.ts";
-import { type Router, startRouter } from "../../server/router/mod.ts";
+import { present, type Random, randomBelow } from "../../base/mod.ts";
+import type { Router } from "../../server/router/mod.ts";
 import {
   type BackendParser,
   createBackendParser,
@@ -23,9 +18,8 @@ import {
   HEALTHY_CLUSTER,
   protocolMessage,
   serverGreeting,
+  startTestRouter,
   startupPacket,
-  TEST_ROUTER_SETTINGS,
-  WITHOUT_AGENTS,
 } from "../kits/server/router/router_kit.ts";
 import { routedMember, routedState } from "../kits/server/router/routes_kit.ts";
 import { draw, EDGES, join, mutate, oneIn } from "./mutate.ts";
@@ -248,27 +242,19 @@ async function startBefore(
     grant,
     [1, 2, 3].map((id) => routedMember(id, { port })),
   );
-  const router = await startRouter({
-    id: 1,
-    certificates: null,
-    router: {
-      ...TEST_ROUTER_SETTINGS,
-      threads: 2,
-      waitTimeoutMs: 5000,
-      startupTimeoutMs: 5000,
-      proxyProtocol,
-    },
-    raft: { electionTimeoutMs: 1000 },
-    access: { hba: "host all all all trust", guarded: ["postgres"] },
-  }, {
-    ...WITHOUT_AGENTS,
-    clock: systemClock(),
+  const settings = {
+    threads: 2,
+    waitTimeoutMs: 5000,
+    startupTimeoutMs: 5000,
+    proxyProtocol,
+  };
+  return await startTestRouter(settings, "host all all all trust", {
+    electionTimeoutMs: 1000,
     state: () => state,
     observations: () => seen,
     confirm: () => Promise.resolve(),
     syncWaiters: () => Promise.resolve(new Set<number>()),
   });
-  return present(router, "a router");
 }
 
 async function clientsOf(router: Router): Promise<number> {

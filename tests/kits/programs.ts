@@ -11,7 +11,8 @@ function isWrapper(file: string): boolean {
 
 /** Finds a program, and prefers the PostgreSQL that the nodes run. Returns null if it is not installed. */
 export function pathOfProgram(name: string): string | null {
-  const debian = [19, 18, 17, 16, 15].map((major) =>
+  const chosen = Deno.env.get("TEST_POSTGRES");
+  const debian = (chosen ? [chosen] : [19, 18, 17, 16, 15]).map((major) =>
     `/usr/lib/postgresql/${major}/bin`
   );
   const path = (Deno.env.get("PATH") ?? "").split(":");

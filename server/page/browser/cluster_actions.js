@@ -1,5 +1,5 @@
-/** @import { ClusterJson, DRY_RUN_RESPONSE, JOIN_TOKEN_RESPONSE, JsonOf, MemberJson, NewPrimaryJson, PageAction, PageApp, SURVEY_RESPONSE, ViewAnswers } from "./types.ts" */
-import { countText, nodeName, spanText } from "./format.js";
+/** @import { ClusterJson, DRY_RUN_RESPONSE, JOIN_TOKEN_RESPONSE, JsonOf, MemberJson, MOVE_RISKS_RESPONSE, NewPrimaryJson, PageAction, PageApp, SURVEY_RESPONSE, ViewAnswers } from "./types.ts" */
+import { countText, nodeName, sizeText, spanText } from "./format.js";
 
 const TASK_POLL_MS = 100;
 const TASK_TIMEOUT_MS = 120_000;
@@ -21,9 +21,15 @@ function check(app, job) {
  * @param {PageApp} app
  */
 async function switchoverCost(app) {
-  /** @type {[JsonOf<typeof SURVEY_RESPONSE>, ViewAnswers["history"]]} */
-  const [{ movable, ending, missing }, { history }] = await Promise.all([
+  /** @type {[JsonOf<typeof SURVEY_RESPONSE>, JsonOf<typeof MOVE_RISKS_RESPONSE>, ViewAnswers["history"]]} */
+  const [{ movable, ending, missing }, risks, { history }] = await Promise.all([
     app.call("POST", "/v1/router/survey", {}),
+    app.call("GET", "/v1/router/risks").catch((error) => ({
+      unlogged: [],
+      obstacles: [],
+      unexamined: [{ database: "The primary", why: error.message }],
+      next: null,
+    })),
     app.call("GET", "/v1/failover/history"),
   ]);
   const gapMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ??
@@ -38,6 +44,17 @@ async function switchoverCost(app) {
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
     ...ending.map((one) => `${one.count} × a session that ${one.text}.`),
     ...missing.map(({ why }) => `Not counted: ${why}.`),
+    ...risks.next === null ? [] : [
+      `The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`,
+    ],
+    ...risks.unlogged.map(({ database, relation, bytes }) =>
+      `The unlogged relation ${relation} in ${database} is emptied: ${
+        sizeText(bytes)
+      }.`
+    ),
+    ...risks.unexamined.map(({ database, why }) =>
+      `${database} was not examined for unlogged relations: ${why}.`
+    ),
   ];
 }
 

@@ -1,13 +1,15 @@
 import { CANCEL_REQUEST } from "../../../pg/protocol/mod.ts";
-import type { RoutingTarget } from "../routes/mod.ts";
+import { isCancellingRole, type RoutingTarget } from "../routes/mod.ts";
 import {
   bytesOfRawText,
+  formatCancelKey,
   rawInteger,
   rawIntegerAt,
   type RawText,
+  rawTextOf,
 } from "../wire/mod.ts";
+import { cancelHeldRequest } from "./held_cancel.ts";
 import type {
-  CancelLookup,
   CancelLookupResult,
   CancelRequest,
   CancelVerdict,
@@ -18,108 +20,128 @@ import {
   addEndpoint,
   type CancelConnection,
   closeRouterSession,
+  disconnectServer,
   type PendingCancel,
-  releaseLoginSlot,
   releaseSessionSlot,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
+import {
+  hasUnansweredRequest,
+  outcomeHint,
+  terminateSession,
+} from "./termination.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
 const MAX_CANCELS = 1000;
 
 /**
- * Forwards a cancel request to the server of its target session. An unknown key may belong to a TLS session, whose
- * key the router cannot see. Such requests go, rate-limited, to the servers with TLS sessions, which check the key. A
- * request for a primary is held while the backend waits for standbys: PostgreSQL would report success for a commit
- * that no standby has (T1).
+ * Carries out a client's cancel request. Its session may be in any loop of any router. If none knows the key, it may
+ * be that of a session whose TLS passes through, so the request goes to the servers that have such sessions.
  */
 export function beginCancel(
   loop: RouterLoop,
   session: RouterSession,
-  { pid, key }: Omit<CancelRequest, "packet">,
+  { pid, key }: CancelRequest,
 ): void {
-  const request = { pid, key, packet: session.held };
-  const targetSession = findTargetSession(loop, request);
-  if (!mayBegin(loop, session, targetSession, request)) {
+  const request = { pid, key };
+  const { cancels, shared, nowMs } = loop;
+  // Requests need no login, so the limits keep floods away from other threads, routers and servers.
+  const mayBegin = cancels.size < MAX_CANCELS &&
+    (shared.keys.mayHave(pid, key) ||
+      shared.quotas.claimCancel(session.slot, nowMs));
+  if (!mayBegin) {
     loop.counters.droppedCancels += 1;
     return closeRouterSession(loop, session);
   }
-  if (session.server) loop.poller.remove(session.server.fd);
-  releaseLoginSlot(loop, session);
-  session.server = null;
-  session.target = null;
+  disconnectServer(loop, session);
   session.stage = "cancelling";
   session.deadlineMs = Infinity;
   releaseSessionSlot(loop, session);
   setPollInterest(loop, session.client, HANGUP_ONLY);
   const onDone = (): void => closeRouterSession(loop, session);
-  const cancel = registerCancel(loop, request, targetSession, onDone);
-  if (targetSession?.target) {
-    return dispatchCancel(loop, cancel, [targetSession.target]);
-  }
-  if (loop.shared.loops() === 1) {
-    return dispatchCancel(loop, cancel, hiddenTargets(loop));
-  }
-  loop.emit({ kind: "seek", id: cancel.id, ...request });
+  if (cancelOwnSession(loop, request, onDone)) return;
+  loop.emit({
+    kind: "seek",
+    id: registerCancel(loop, request, null, onDone).id,
+    ...request,
+  });
 }
 
-/** Whether to process a cancel request at all. This keeps floods away from other threads and from the servers. */
-function mayBegin(
-  { cancels, shared, nowMs }: RouterLoop,
-  { slot }: RouterSession,
-  targetSession: RouterSession | null,
-  { pid, key }: CancelRequest,
-): boolean {
-  if (cancels.size >= MAX_CANCELS) return false;
-  if (targetSession) return !isNeedless(targetSession, cancels);
-  return shared.keys.mayHave(pid, key) ||
-    shared.quotas.claimCancel(slot, nowMs);
-}
-
-/** Whether no statement of the client is on a server, or a request for the same statement has not ended yet. */
-function isNeedless(
-  { parser, cancel, stage }: RouterSession,
-  cancels: RouterLoop["cancels"],
-): boolean {
-  return stage !== "open" || cancel !== null && cancels.has(cancel.id) &&
-      cancel.aim?.readyCount === parser?.readyCount;
-}
-
-/** Adopts another loop's cancel request if its target session is in this loop, and reports the result. */
+/** Carries out a request that another loop or router has got, if its session is here. Answers when that is done. */
 export function adoptCancel(
   loop: RouterLoop,
-  { asker, id, ...request }: CancelRequest & CancelLookup,
+  request: CancelRequest,
+  answer: (result: CancelLookupResult) => void,
 ): void {
-  const isFull = loop.cancels.size >= MAX_CANCELS;
-  const targetSession = isFull ? null : findTargetSession(loop, request);
-  const target = targetSession?.target ?? null;
-  const targets = target === null ? hiddenTargets(loop) : [];
-  loop.emit({ kind: "sought", asker, id, isTaken: target !== null, targets });
-  if (targetSession === null || target === null) return;
-  const onDone = (): void => loop.emit({ kind: "errand_done", asker, id });
-  if (isNeedless(targetSession, loop.cancels)) return onDone();
-  dispatchCancel(loop, registerCancel(loop, request, targetSession, onDone), [
-    target,
-  ]);
+  const onDone = (): void => answer({ isTaken: true, members: [] });
+  if (cancelOwnSession(loop, request, onDone)) return;
+  const hidden = [...loop.sessions].filter(({ stage, parser }) =>
+    stage === "open" && parser === null
+  );
+  answer({
+    isTaken: false,
+    members: [...new Set(hidden.flatMap(({ target }) => target?.member ?? []))],
+  });
 }
 
-/** If no other loop adopted a cancel request, forwards it to all servers that have sessions with unknown keys. */
+/** Returns false if this loop has no session with the request's key. */
+function cancelOwnSession(
+  loop: RouterLoop,
+  request: CancelRequest,
+  onDone: () => void,
+): boolean {
+  const session = findTargetSession(loop, request);
+  if (session === null) return false;
+  const { stage, cancel, parser, target, readable } = session;
+  const readyCount = parser?.readyCount ?? 0;
+  const isRepeated = cancel !== null && loop.cancels.has(cancel.id) &&
+    cancel.aim?.readyCount === readyCount;
+  if (isRepeated) loop.counters.droppedCancels += 1;
+  if (stage !== "open") cancelHeldRequest(loop, session);
+  if (
+    stage !== "open" || !target || isRepeated ||
+    loop.cancels.size >= MAX_CANCELS
+  ) onDone();
+  else {
+    const own = readable?.backendKey
+      ? requestOfBackend(readable.backendKey)
+      : request;
+    session.cancel = registerCancel(loop, own, { session, readyCount }, onDone);
+    dispatchCancel(loop, session.cancel, [target]);
+  }
+  return true;
+}
+
+/** Cancels the statement of a moved session that is about to end. Its backend would not notice the end in time. */
+function cancelRunningStatement(
+  loop: RouterLoop,
+  { readable, target }: RouterSession,
+): void {
+  if (!readable?.backendKey || !target) return;
+  dispatchCancel(
+    loop,
+    registerCancel(loop, requestOfBackend(readable.backendKey), null, () => {}),
+    [target],
+  );
+}
+
+/** If no router has a request's session, forwards it to the servers that have sessions with unknown keys. */
 export function applyCancelLookup(
   loop: RouterLoop,
   id: number,
-  { isTaken, targets }: CancelLookupResult,
+  { isTaken, members }: CancelLookupResult,
 ): void {
   const cancel = loop.cancels.get(id);
-  if (!cancel || isTaken) return;
-  dispatchCancel(loop, cancel, distinct([...hiddenTargets(loop), ...targets]));
-}
-
-/** Finishes a cancel request that another loop adopted. */
-export function finishAdoptedCancel(loop: RouterLoop, id: number): void {
-  const cancel = loop.cancels.get(id);
-  if (cancel) endIfDone(loop, cancel);
+  if (!cancel) return;
+  if (isTaken) return endIfDone(loop, cancel);
+  if (members.length === 0) loop.counters.droppedCancels += 1;
+  dispatchCancel(
+    loop,
+    cancel,
+    loop.table.servers.filter(({ member }) => members.includes(member)),
+  );
 }
 
 /** Forwards or drops a held cancel request according to the verdict. */
@@ -152,36 +174,40 @@ export function dropOldCancels(loop: RouterLoop): void {
 
 function registerCancel(
   loop: RouterLoop,
-  { pid, packet }: CancelRequest,
-  targetSession: RouterSession | null,
+  request: CancelRequest,
+  aim: PendingCancel["aim"],
   onDone: () => void,
 ): PendingCancel {
-  const key = targetSession?.readable?.backendKey ?? null;
-  const cancel: PendingCancel = {
+  const cancel = {
     id: loop.nextId++,
-    ...key === null ? { pid, packet } : cancelOfMovedSession(key),
-    aim: targetSession === null ? null : {
-      session: targetSession,
-      readyCount: targetSession.parser?.readyCount ?? 0,
-    },
+    request,
+    aim,
     held: null,
     connections: 0,
     onDone,
   };
   loop.cancels.set(cancel.id, cancel);
-  if (targetSession) targetSession.cancel = cancel;
   return cancel;
 }
 
 /** The client of a session that has moved still has the key of its first server. */
-function cancelOfMovedSession(
-  key: RawText,
-): Pick<PendingCancel, "pid" | "packet"> {
-  const head = rawInteger(key.length + 8, 4) + rawInteger(CANCEL_REQUEST, 4);
-  return { pid: rawIntegerAt(key, 0), packet: bytesOfRawText(head + key) };
+function requestOfBackend(keyData: RawText): CancelRequest {
+  return {
+    pid: rawIntegerAt(keyData, 0),
+    key: formatCancelKey(bytesOfRawText(keyData.slice(4))),
+  };
 }
 
-/** Forwards a request to standbys at once. For a primary, holds it and requests a verdict. */
+function encodeCancelRequest({ pid, key }: CancelRequest): Uint8Array {
+  const body = rawInteger(CANCEL_REQUEST, 4) + rawInteger(pid, 4) +
+    rawTextOf(Uint8Array.fromHex(key));
+  return bytesOfRawText(rawInteger(body.length + 4, 4) + body);
+}
+
+/**
+ * Forwards a request to standbys at once. For a primary it is held while the backend waits for standbys: PostgreSQL
+ * would report success for a commit that no standby has (T1).
+ */
 function dispatchCancel(
   loop: RouterLoop,
   cancel: PendingCancel,
@@ -191,7 +217,12 @@ function dispatchCancel(
     if (target.epoch === 0) forwardCancel(loop, cancel, target);
     else {
       cancel.held = target;
-      loop.emit({ kind: "cancel", id: cancel.id, target, pid: cancel.pid });
+      loop.emit({
+        kind: "cancel",
+        id: cancel.id,
+        target,
+        pid: cancel.request.pid,
+      });
     }
   }
   endIfDone(loop, cancel);
@@ -207,7 +238,7 @@ function isStatementRunning(
 
 function findTargetSession(
   loop: RouterLoop,
-  { pid, key }: Pick<CancelRequest, "pid" | "key">,
+  { pid, key }: CancelRequest,
 ): RouterSession | null {
   if (!loop.shared.keys.mayHave(pid, key)) return null;
   for (const session of loop.sessions) {
@@ -215,25 +246,6 @@ function findTargetSession(
     if (parser && parser.pid === pid && parser.key === key) return session;
   }
   return null;
-}
-
-/**
- * The servers on which this loop has sessions with unknown keys. A load balancer may also deliver a request for a
- * session of another node's router, so behind one this returns every server with a session here.
- */
-function hiddenTargets({ sessions, settings }: RouterLoop): RoutingTarget[] {
-  const hidden = [...sessions].filter(({ stage, parser }) =>
-    stage === "open" && (parser === null || settings.proxyProtocol)
-  );
-  return distinct(hidden.flatMap(({ target }) => target ?? []));
-}
-
-function distinct(targets: readonly RoutingTarget[]): RoutingTarget[] {
-  return [
-    ...new Map(
-      targets.map((target) => [`${target.member} ${target.epoch}`, target]),
-    ).values(),
-  ];
 }
 
 /** Sends the request on a new connection and waits until the server closes it. */
@@ -245,7 +257,7 @@ function forwardCancel(
   const fd = loop.sockets.connect(target);
   if (fd === null) return;
   const end = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
-    const { packet } = cancel;
+    const packet = encodeCancelRequest(cancel.request);
     const isSent = events & POLL_EVENT.writable &&
       loop.sockets.isConnected(fd) &&
       loop.sockets.send(fd, packet, packet.length) === packet.length;
@@ -272,4 +284,25 @@ export function closeCancelConnection(
 function endIfDone(loop: RouterLoop, cancel: PendingCancel): void {
   if (cancel.held !== null || cancel.connections > 0) return;
   if (loop.cancels.delete(cancel.id)) cancel.onDone();
+}
+
+/** Ends a moved session whose role cancels by process ID, and cancels its statement, as the role may have meant to. */
+export function endIfPidIsStale(
+  loop: RouterLoop,
+  session: RouterSession,
+): void {
+  const { readable, stage } = session;
+  if (
+    !readable?.backendKey ||
+    !isCancellingRole(loop.table, readable.login?.user ?? "")
+  ) return;
+  if (stage === "open" && hasUnansweredRequest(session)) {
+    cancelRunningStatement(loop, session);
+  }
+  terminateSession(loop, session, "lost_state", {
+    code: "57P01",
+    message:
+      "pgraft: this session has moved to another server and has another process ID, but its role cancels statements by process ID",
+    hint: outcomeHint(session),
+  });
 }

@@ -6,25 +6,30 @@ import {
   parseFrontendMessages,
   rawIntegerAt,
   rawTextOf,
+  readClientHello,
   readLogin,
   readProxyHeader,
 } from "../wire/mod.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup } from "./connecting.ts";
-import { refuseClient, sendPendingRefusal } from "./refusing.ts";
 import { onHeldClientEvents } from "./holding.ts";
-import { onScriptEvents } from "./script_runner.ts";
 import { POLL_EVENT } from "./poller.ts";
+import { setReadAfter } from "./read_after.ts";
+import { refuseClient, sendPendingRefusal } from "./refusing.ts";
 import { onClientEvents } from "./relay.ts";
+import { onScriptEvents, TAKES_TLS } from "./script_runner.ts";
 import type { HandedClient } from "./shared_state.ts";
 import {
   addEndpoint,
   closeRouterSession,
+  disconnectServer,
   NOTHING_HELD,
+  releaseSessionSlot,
   releaseStartupSlot,
   type RouterLoop,
   type RouterSession,
 } from "./state.ts";
+import { beginTls, endsTlsFor } from "./tls_login.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
 export const MAX_CLIENTS_IN_STARTUP = 1000;
@@ -64,6 +69,8 @@ export function startClientSession(
     held: NOTHING_HELD,
     awaitsHeader: settings.proxyProtocol,
     asksEncryption: false,
+    hasAgreedToTls: false,
+    formerServer: null,
     target: null,
     parser: null,
     readable: null,
@@ -198,6 +205,15 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
     const why = "data follows its request for encryption";
     return refuseClient(loop, session, "bad_startup", why);
   }
+  if (opening.kind !== "tls" && session.hasAgreedToTls && !session.hasTls) {
+    return closeRouterSession(loop, session);
+  }
+  if (loop.sockets.hasCertificates()) {
+    if (opening.kind === "encryption" && opening.isTls) {
+      return agreeToTls(loop, session);
+    }
+    if (opening.kind === "tls" && !passesThrough(loop, session)) return;
+  }
   releaseStartupSlot(loop, session);
   switch (opening.kind) {
     case "cancel":
@@ -206,7 +222,8 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
       session.asksEncryption = true;
       break;
     case "session":
-      startParsers(session);
+      startParsers(loop, session);
+      if (session.stage === "closed") return;
       break;
     case "tls":
       break;
@@ -216,9 +233,37 @@ function handleFirstPacket(loop: RouterLoop, session: RouterSession): void {
   else connectClient(loop, session);
 }
 
+/** The router answers for the server, so that it can refuse the client inside TLS while there is none. */
+function agreeToTls(loop: RouterLoop, session: RouterSession): void {
+  // A server may have declined GSS encryption before.
+  disconnectServer(loop, session);
+  releaseSessionSlot(loop, session);
+  session.held = NOTHING_HELD;
+  session.hasAgreedToTls = true;
+  const sent = loop.sockets.send(
+    session.client.fd,
+    Uint8Array.of(TAKES_TLS),
+    1,
+  );
+  if (sent !== 1) closeRouterSession(loop, session);
+}
+
+/** Whether the client's handshake goes to a server. If not, the router waits for more of it, or has taken it over. */
+function passesThrough(loop: RouterLoop, session: RouterSession): boolean {
+  const hello = readClientHello(session.held);
+  if (hello === null) return false;
+  // PostgreSQL demands this too, so that no client of another protocol gets in.
+  if (!session.hasAgreedToTls && !hello.offersPostgres) {
+    closeRouterSession(loop, session);
+  } else if (!endsTlsFor(loop, hello.serverName)) return true;
+  else beginTls(loop, session);
+  return false;
+}
+
 /** Starts to follow the messages of a session whose startup packet the router can read. */
-function startParsers(session: RouterSession): void {
+function startParsers(loop: RouterLoop, session: RouterSession): void {
   const { held } = session;
+  const login = readLogin(held);
   const size = rawIntegerAt(rawTextOf(held, 0, 4), 0);
   const frontend = createFrontendParser();
   parseFrontendMessages(frontend, held.subarray(size), held.length - size);
@@ -226,10 +271,17 @@ function startParsers(session: RouterSession): void {
   session.readable = {
     frontend,
     startup: rawTextOf(held, 0, size),
-    isReplication: readLogin(held)?.isReplication ?? false,
+    login,
     credential: null,
     backendKey: null,
     inspected: null,
+    carried: [],
+    hasNewStyle: false,
+    mayMissSequence: false,
+    untold: "",
+    skipped: null,
+    unsent: "",
     move: null,
   };
+  if (login?.readAfter) setReadAfter(loop, session, login.readAfter);
 }

@@ -1,19 +1,26 @@
-import { present } from "../../../base/mod.ts";
+import { messageOf, present } from "../../../base/mod.ts";
 import type { RoutingTarget } from "../routes/mod.ts";
-import { type Login, readLogin } from "../wire/mod.ts";
-import type { RelayedConnection } from "./hba_check.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/mod.ts";
 import {
-  endUnmovedSession,
-  knownObstacle,
-  outcomeHint,
-  parkSession,
-} from "./holding.ts";
+  bytesOfRawText,
+  type Login,
+  type RawText,
+  rawTextOf,
+  withStartupParameter,
+} from "../wire/mod.ts";
+import { endIfPidIsStale } from "./cancels.ts";
+import type { RelayedConnection } from "./hba_check.ts";
+import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
 import { claimLoginSlot } from "./logins.ts";
 import { POLL_EVENT } from "./poller.ts";
-import { setReadAfter } from "./read_after.ts";
 import { refuseClient, REFUSES_ENCRYPTION } from "./refusing.ts";
 import { HANGUP_ONLY, onServerEvents, startRelay } from "./relay.ts";
-import { onScriptEvents } from "./script_runner.ts";
+import {
+  handshakeTls,
+  onScriptEvents,
+  requestTls,
+  runSessionScript,
+} from "./script_runner.ts";
 import {
   addEndpoint,
   closeRouterSession,
@@ -23,17 +30,20 @@ import {
   leaveWaitingRoom,
   logRateLimited,
   NOTHING_HELD,
+  type ReadableSession,
   releaseLoginSlot,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
 import { chooseTarget } from "./targets.ts";
-import { terminateSession } from "./termination.ts";
-import { beginTls, logInOverTls, mayEndTls } from "./tls_login.ts";
+import { outcomeHint, terminateSession } from "./termination.ts";
+import { logInOverTls } from "./tls_login.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
+/** The router turns it on for the sessions of the read-only port on a primary. */
+export const READ_ONLY_SETTING = "default_transaction_read_only";
 
 /** Connects a client to a server after its first packet. If there is no server, the client waits. */
 export function connectClient(loop: RouterLoop, session: RouterSession): void {
@@ -155,7 +165,41 @@ function onConnected(
     door: portKind,
     member: target?.member ?? 0,
   });
+  if (!session.hasTls && !session.hasAgreedToTls) {
+    return forwardStartup(loop, session, server);
+  }
+  runSessionScript(
+    loop,
+    session,
+    "connecting",
+    beginServerTls(loop, session, server),
+  );
+}
+
+function* beginServerTls(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+): RouterScript<void> {
+  try {
+    yield* requestTls(loop, server);
+    if (session.hasTls) yield* handshakeTls(loop, server, null);
+  } catch (error) {
+    session.script = null;
+    return failConnect(loop, session, messageOf(error));
+  }
   forwardStartup(loop, session, server);
+}
+
+/** The startup packet for a session's present server. On a primary, the read-only port gives no right to write. */
+export function startupPacketFor(
+  { portKind, target }: RouterSession,
+  { startup, login }: ReadableSession,
+): RawText {
+  return portKind === "read_only" && target?.epoch &&
+      login?.isReplication === false
+    ? withStartupParameter(startup, READ_ONLY_SETTING, "on")
+    : startup;
 }
 
 /** Forwards the client's first packet. The socket's send buffer is empty, so all of it fits. */
@@ -164,12 +208,14 @@ export function forwardStartup(
   session: RouterSession,
   server: Endpoint,
 ): void {
-  const { held, asksEncryption, parser } = session;
-  const login = parser === null ? null : readLogin(held);
-  const encryption = parser === null || session.hasTls ? "tls" : "none";
+  const { asksEncryption, readable } = session;
+  const login = readable?.login ?? null;
+  const encryption = readable === null || session.hasTls ? "tls" : "none";
   if (!asksEncryption && !checkHba(loop, session, encryption, login)) return;
-  if (login?.readAfter) setReadAfter(loop, session, login.readAfter);
-  if (session.stage === "closed") return;
+  const held = readable === null ? session.held : bytesOfRawText(
+    startupPacketFor(session, readable) +
+      rawTextOf(session.held, readable.startup.length),
+  );
   session.held = NOTHING_HELD;
   session.lastTrafficMs = loop.nowMs;
   const sent = loop.sockets.send(server.fd, held, held.length);
@@ -194,7 +240,7 @@ export function hbaObjection(
   const { host, member } = present(session.target, "a target");
   return loop.access.refuse({
     client: session.host,
-    seen: loop.sockets.ownHost(present(session.server, "a server").fd),
+    seen: loop.sockets.ownAddress(present(session.server, "a server").fd).host,
     server: host,
     hbaVersions: loop.table.hbaVersions[member] ?? null,
     encryption,
@@ -212,11 +258,10 @@ function checkHba(...asked: Parameters<typeof hbaObjection>): boolean {
   return false;
 }
 
-const TAKES_TLS = "S".charCodeAt(0);
 const TAKES_GSS = "G".charCodeAt(0);
 const ONE_BYTE = new Uint8Array(1);
 
-/** Handles the response to an encryption request. The router ends TLS or lets it pass, or the client goes on in clear. */
+/** Handles the response to an encryption request. The encryption passes through, or the client goes on in clear. */
 function onEncryptionAnswer(
   loop: RouterLoop,
   session: RouterSession,
@@ -226,8 +271,7 @@ function onEncryptionAnswer(
   if (got === -1) return;
   const { client } = session;
   const [answer] = ONE_BYTE;
-  const endsTls = answer === TAKES_TLS && mayEndTls(loop);
-  if (got === 1 && answer !== REFUSES_ENCRYPTION && !endsTls) {
+  if (got === 1 && answer !== REFUSES_ENCRYPTION) {
     const encryption = answer === TAKES_GSS ? "gss" : "tls";
     if (!checkHba(loop, session, encryption, null)) return;
     // GSS sends no certificate, so one long message less is expected.
@@ -236,7 +280,6 @@ function onEncryptionAnswer(
   if (got !== 1 || loop.sockets.send(client.fd, ONE_BYTE, 1) !== 1) {
     return closeRouterSession(loop, session);
   }
-  if (endsTls) return beginTls(loop, session, server);
   if (answer !== REFUSES_ENCRYPTION) {
     return startRelay(loop, session, server);
   }
@@ -247,9 +290,14 @@ function onEncryptionAnswer(
 }
 
 /** Tries another server after a failed connect. Nothing has been sent to the client yet. */
-export function failConnect(loop: RouterLoop, session: RouterSession): void {
+export function failConnect(
+  loop: RouterLoop,
+  session: RouterSession,
+  why = "",
+): void {
   const { target } = session;
   if (target) noteFailure(session, target);
+  if (why !== "") session.connectError += `: ${why}`;
   disconnectServer(loop, session);
   connectToTarget(loop, session);
 }
@@ -267,17 +315,24 @@ function noteFailure(
 function rerouteSession(loop: RouterLoop, session: RouterSession): void {
   if (session.readable?.move) return parkSession(loop, session);
   if (session.stage === "connecting") {
+    session.script = null;
     disconnectServer(loop, session);
     return connectToTarget(loop, session);
   }
   if (isHolding(loop.stop) && !session.hasLogin) {
     const why = session.stage === "open" ? "open_transaction" : "unreadable";
-    return endUnmovedSession(loop, session, knownObstacle(session) ?? why);
+    return endUnmovedSession(
+      loop,
+      session,
+      knownObstacle(loop, session) ?? new MoveObstacle(why),
+    );
   }
   terminateSession(loop, session, "epoch_over", {
     code: "08006",
-    message:
-      "pgraft: the connection to the server is lost: the primary is changing",
+    message: `pgraft: the connection to the server is lost: ${
+      loop.table.servers.length === 0 && loop.table.why ||
+      "the primary is changing"
+    }`,
     hint: outcomeHint(session),
   });
 }
@@ -287,7 +342,11 @@ export function endOldSessions(loop: RouterLoop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
     const { target } = session;
-    if (target === null || session.stage === "cancelling") continue;
+    endIfPidIsStale(loop, session);
+    if (
+      target === null || session.stage === "cancelling" ||
+      session.stage === "closed"
+    ) continue;
     const mayLive = target.epoch === 0
       ? readers.includes(target.member)
       : target.epoch === epoch;

@@ -1,59 +1,66 @@
 import { present } from "../../../base/mod.ts";
+import { isCancellingRole } from "../routes/mod.ts";
 import {
+  filledFilesOf,
   inspectSession,
-  listNamedSettings,
-  MOVE_OBSTACLES,
-  type MoveObstacle,
+  MoveObstacle,
   type RouterScript,
   type SessionSnapshot,
+  unloggedObstacle,
 } from "../scripts/mod.ts";
 import {
-  bytesOfRawText,
   encodeRawMessage,
   isConversationIdle,
-  rawIntegerAt,
-  type RawMessage,
+  lowerAscii,
   type RawText,
-  rawTextOf,
-  readLogin,
   unnamedStatementOf,
 } from "../wire/mod.ts";
+import { skipCancelledRequest } from "./held_cancel.ts";
 import { POLL_EVENT } from "./poller.ts";
-import { HANGUP_ONLY, relayText, startRelay } from "./relay.ts";
+import { HANGUP_ONLY, resumeRelay } from "./relay.ts";
 import { openSocketLine, runSessionScript } from "./script_runner.ts";
 import {
   disconnectServer,
   type InspectionRound,
+  type ReadableSession,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { terminateSession } from "./termination.ts";
+import { outcomeHint, terminateSession } from "./termination.ts";
 
-/** A held session with more notifications than this does not move. */
-const MAX_UNDELIVERED_BYTES = 1024 * 1024;
+const SEED_OPTION = /\bseed[=\0]/i;
 
 /** Whether the router may use a session's connection to its server: nothing is under way in either direction. */
 export function isSessionIdle(session: RouterSession): boolean {
   const { stage, parser, readable, client, server } = session;
   return stage === "open" && parser !== null && readable !== null &&
     isConversationIdle(readable.frontend, parser) &&
-    client.pending === null && server?.pending === null && !client.hasEnded &&
+    readable.skipped === null && client.pending === null &&
+    server?.pending === null && !client.hasEnded &&
     !server.hasEnded;
 }
 
 /** Why a session can't move, as far as that is known without asking it; null if nothing is known. */
 export function knownObstacle(
+  { table, reportedRoles }: RouterLoop,
   { readable }: RouterSession,
 ): MoveObstacle | null {
-  if (readable === null) return "encrypted";
-  const { isReplication, credential, frontend, inspected } = readable;
-  if (isReplication) return "replication";
-  if (credential?.kind === "other") return "login";
-  if (frontend.isLost) return "unreadable";
-  if (unnamedStatementOf(frontend) === null) return "prepared_statement";
-  return frontend.notes?.obstacle ??
-    (typeof inspected === "string" ? inspected : null);
+  if (readable === null) return new MoveObstacle("encrypted");
+  const { login, credential, frontend, inspected } = readable;
+  if (login === null || frontend.isLost) return new MoveObstacle("unreadable");
+  if (login.isReplication) return new MoveObstacle("replication");
+  if (credential?.kind === "other") return new MoveObstacle("login");
+  if (reportedRoles.has(login.user) || isCancellingRole(table, login.user)) {
+    return new MoveObstacle("cancels_by_pid");
+  }
+  if (unnamedStatementOf(frontend) === null) {
+    return new MoveObstacle("prepared_statement");
+  }
+  const command = frontend.notes?.command ??
+    (SEED_OPTION.test(readable.startup) ? "SET seed" : null);
+  if (command) return new MoveObstacle("backend_state", command);
+  return inspected instanceof MoveObstacle ? inspected : null;
 }
 
 /** The state of a session that was inspected and can move; else null. */
@@ -61,41 +68,83 @@ export function snapshotOfSession(
   { readable }: RouterSession,
 ): SessionSnapshot | null {
   const inspected = readable?.inspected ?? null;
-  return typeof inspected === "string" ? null : inspected;
+  return inspected instanceof MoveObstacle ? null : inspected;
+}
+
+/** Sessions with the same key find the same in their database, in the same encoding. */
+function databaseKeyOf(
+  { parser, target }: RouterSession,
+  { login, startup }: ReadableSession,
+): string {
+  const who = /pgraft/i.test(startup)
+    ? startup
+    : `${login?.user}\0${login?.database}`;
+  return `${target?.member} ${
+    parser?.parameters.get("client_encoding")
+  } ${who}`;
+}
+
+/** Asks an idle session for its state. Also returns what the server has said to the client meanwhile. */
+export function* inspectIdleSession(
+  loop: RouterLoop,
+  session: RouterSession,
+  databases: InspectionRound["databases"],
+): RouterScript<{ found: SessionSnapshot | MoveObstacle; forClient: RawText }> {
+  const readable = present(session.readable, "an idle session's messages");
+  const server = openSocketLine(
+    loop,
+    session,
+    present(session.server, "an idle session's server"),
+  );
+  const key = databaseKeyOf(session, readable);
+  const shared = databases.get(key) ?? { facts: null };
+  databases.set(key, shared);
+  let forClient = "";
+  const found = yield* inspectSession(server, {
+    notes: readable.frontend.notes,
+    names: [
+      ...loop.settings.sessionSettings,
+      ...readable.carried,
+      ...startupSettingNames(readable.startup),
+    ],
+    hasNewStyle: readable.hasNewStyle ||
+      readable.frontend.notes?.hasHiddenStyle === true,
+    shared,
+    onOther: (message) => forClient += encodeRawMessage(message),
+  });
+  return { found, forClient: forClient + server.unread() };
+}
+
+/** A custom setting from the startup packet may be changed later by a function, and is listed nowhere either. */
+function startupSettingNames(startup: RawText): RawText[] {
+  return [...lowerAscii(startup).matchAll(/(\w+(?:\.\w+)+)[=\0]/g)].map((
+    [, name = ""],
+  ) => name);
 }
 
 /** Asks an idle session for its state, and notes the verdict in the round. The relay goes on afterwards. */
 export function beginInspection(
   loop: RouterLoop,
   session: RouterSession,
-  { verdicts, namedSettings }: InspectionRound,
+  { verdicts, databases }: InspectionRound,
 ): void {
   const end = present(session.server, "an idle session's server");
   const readable = present(session.readable, "an idle session's messages");
-  const server = openSocketLine(loop, session, end);
-  const database = readLogin(bytesOfRawText(readable.startup))?.database ?? "";
-  let forClient = "";
-  const onOther = (message: RawMessage): void => {
-    forClient += encodeRawMessage(message);
-  };
   function* inspect(): RouterScript<void> {
-    const named = namedSettings.get(database) ??
-      (yield* listNamedSettings(server, onOther));
-    // Other sessions may have another encoding.
-    if (named && !/[\x80-\xff]/.test(named.join())) {
-      namedSettings.set(database, named);
-    }
-    const found = named === null
-      ? "unreadable"
-      : yield* inspectSession(server, {
-        candidates: [...named, ...readable.frontend.notes?.settings ?? []],
-        carried: loop.settings.sessionSettings,
-        onOther,
-      });
+    const { found, forClient } = yield* inspectIdleSession(
+      loop,
+      session,
+      databases,
+    );
     readable.inspected = found;
-    verdicts.set(session, typeof found === "string" ? found : "movable");
-    startRelay(loop, session, end);
-    relayText(loop, session, forClient + server.unread(), true);
+    verdicts.set(
+      session,
+      found instanceof MoveObstacle
+        ? found
+        : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ??
+          "movable",
+    );
+    resumeRelay(loop, session, end, forClient);
     loop.onTraffic?.(session);
   }
   runSessionScript(loop, session, "inspecting", inspect());
@@ -110,7 +159,6 @@ export function holdSession(loop: RouterLoop, session: RouterSession): void {
   readable.move = {
     epoch: target.epoch,
     isWanted: false,
-    undelivered: "",
     failures: 0,
     failure: "",
   };
@@ -123,26 +171,7 @@ export function releaseSession(loop: RouterLoop, session: RouterSession): void {
   const { readable, server } = session;
   if (!readable || !server) return;
   readable.move = null;
-  startRelay(loop, session, server);
-}
-
-/** Returns the notifications that a held session's server has sent; null if some may be cut off. */
-function takeNotifications(loop: RouterLoop, fd: number): RawText | null {
-  let unread = "";
-  for (let got = 1; got > 0 && unread.length <= MAX_UNDELIVERED_BYTES;) {
-    got = loop.sockets.receive(fd, loop.buffer);
-    if (got > 0) unread += rawTextOf(loop.buffer, 0, got);
-  }
-  let notifications = "";
-  for (let at = 0; at < unread.length;) {
-    const end = at + 1 + rawIntegerAt(unread, at + 1);
-    if (end < at + 5 || end > Math.min(unread.length, MAX_UNDELIVERED_BYTES)) {
-      return null;
-    }
-    if (unread[at] === "A") notifications += unread.slice(at, end);
-    at = end;
-  }
-  return notifications;
+  resumeRelay(loop, session, server, "");
 }
 
 /** Takes its server from a session that is held or being restored. If the session can't move, it ends. */
@@ -150,13 +179,11 @@ export function parkSession(loop: RouterLoop, session: RouterSession): void {
   const { server, stage, readable } = session;
   const move = present(readable?.move, "a held session's move");
   if (stage === "held" && server) {
-    const undelivered = takeNotifications(loop, server.fd);
-    const obstacle = knownObstacle(session) ??
-      (undelivered === null ? "unreadable" : null);
+    const obstacle = knownObstacle(loop, session);
     if (obstacle) return endUnmovedSession(loop, session, obstacle);
-    move.undelivered = undelivered ?? "";
     session.routingSinceMs = loop.nowMs;
   }
+  if (stage === "held") session.retryMs = 0;
   disconnectServer(loop, session);
   session.script = null;
   session.stage = "parked";
@@ -175,23 +202,9 @@ export function onHeldClientEvents(
   loop: RouterLoop,
   session: RouterSession,
 ): void {
+  if (session.readable?.skipped) return skipCancelledRequest(loop, session);
   if (session.readable?.move) session.readable.move.isWanted = true;
   setPollInterest(loop, session.client, 0);
-}
-
-/** Whether a request of the session has reached its server, and its answer has not come. */
-export function hasUnansweredRequest(
-  { parser, readable }: RouterSession,
-): boolean {
-  return !parser || !readable || readable.frontend.isUnsynced ||
-    readable.frontend.requestCount > parser.readyCount;
-}
-
-/** Tells a client what has become of its statement. */
-export function outcomeHint(session: RouterSession): string {
-  return hasUnansweredRequest(session)
-    ? "The outcome of the running statement is unknown. Connect again."
-    : "No statement was running. Connect again.";
 }
 
 /** Ends a session that a planned stop has met, with the reason. */
@@ -202,7 +215,7 @@ export function endUnmovedSession(
 ): void {
   const message = why instanceof Error
     ? `this session could not go on with another: ${why.message}`
-    : `a session that ${MOVE_OBSTACLES[why]} can't move to another`;
+    : `a session that ${why.text} can't move to another`;
   terminateSession(loop, session, "not_moved", {
     code: "57P01",
     message: `pgraft: the server was stopped as planned, and ${message}`,

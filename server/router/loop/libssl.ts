@@ -1,6 +1,7 @@
 const OF_POINTER = { parameters: ["pointer"], result: "i32" } as const;
 const FREE = { parameters: ["pointer"], result: "void" } as const;
 const GET = { parameters: ["pointer"], result: "pointer" } as const;
+const SET_TEXT = { parameters: ["pointer", "buffer"], result: "i32" } as const;
 const TRANSFER = {
   parameters: ["pointer", "buffer", "i32"],
   result: "i32",
@@ -12,7 +13,7 @@ const LIBSSL_SYMBOLS = {
   SSL_CTX_new: GET,
   SSL_CTX_free: FREE,
   SSL_CTX_ctrl: {
-    parameters: ["pointer", "i32", "i64", "pointer"],
+    parameters: ["pointer", "i32", "i64", "buffer"],
     result: "i64",
   },
   SSL_CTX_set_options: { parameters: ["pointer", "u64"], result: "u64" },
@@ -30,6 +31,17 @@ const LIBSSL_SYMBOLS = {
     parameters: ["pointer", "buffer"],
     result: "i32",
   },
+  SSL_CTX_set_cipher_list: SET_TEXT,
+  SSL_CTX_set_ciphersuites: SET_TEXT,
+  SSL_CTX_set_alpn_select_cb: {
+    parameters: ["pointer", "function", "pointer"],
+    result: "void",
+  },
+  BIO_s_mem: { parameters: [], result: "pointer" },
+  BIO_new: GET,
+  BIO_write: TRANSFER,
+  SSL_set0_rbio: { parameters: ["pointer", "pointer"], result: "void" },
+  SSL_set_rfd: { parameters: ["pointer", "i32"], result: "i32" },
   SSL_new: GET,
   SSL_free: FREE,
   SSL_set_fd: { parameters: ["pointer", "i32"], result: "i32" },
@@ -65,12 +77,20 @@ export type Libssl = Deno.DynamicLibrary<typeof LIBSSL_SYMBOLS>;
 export const OPENSSL = {
   controlMode: 33,
   controlCacheMode: 44,
+  controlGroups: 92,
   controlMinVersion: 123,
+  controlMaxVersion: 124,
+  preferServerCiphers: 1n << 22n,
+  /** By the names that PostgreSQL's parameters have for them. An empty name is no limit. */
+  versions: new Map([["", 0n], ["tlsv1", 0x301n], ["tlsv1.1", 0x302n], [
+    "tlsv1.2",
+    0x303n,
+  ], ["tlsv1.3", 0x304n]]),
+  alpnRefused: 2,
   /** Partial writes, from a buffer that may move; no buffers for an idle connection. */
   modes: 0x01n | 0x02n | 0x10n,
   /** An end without close_notify is an end; no tickets; no renegotiation. */
   options: 1n << 7n | 1n << 14n | 1n << 30n,
-  tls12: 0x0303n,
   pem: 1,
   verifyPeer: 1,
   wantRead: 2,

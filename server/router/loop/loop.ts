@@ -1,10 +1,10 @@
 import { type HostPort, messageOf } from "../../../base/mod.ts";
+import type { RoutingTable } from "../routes/mod.ts";
 import {
   adoptCancel,
   applyCancelLookup,
   applyCancelVerdict,
   dropOldCancels,
-  finishAdoptedCancel,
 } from "./cancels.ts";
 import {
   MAX_CLIENTS_IN_STARTUP,
@@ -15,8 +15,10 @@ import { type Libc, raiseFileLimit } from "./libc.ts";
 import {
   type ListeningPorts,
   type LoopSettings,
+  NO_SESSIONS,
   PORT_KINDS,
   type PortKind,
+  type SessionAnswer,
   type ThreadCommand,
   type ThreadEvent,
 } from "./messages.ts";
@@ -36,9 +38,8 @@ import {
   type LoopIdentity,
   type RouterLoop,
 } from "./state.ts";
-import { collectLoopStats } from "./stats.ts";
+import { collectLoopStats, findClients } from "./stats.ts";
 import { sweepSessions } from "./sweep.ts";
-import type { RouterCertificates } from "./tls_sockets.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
@@ -173,16 +174,7 @@ function boundByFiles(
 function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
   switch (command.kind) {
     case "table":
-      if (command.table.primary?.epoch !== loop.table.primary?.epoch) {
-        loop.primarySinceMs = loop.nowMs;
-      }
-      loop.table = command.table;
-      loop.access.setRules(command.hba);
-      for (const session of loop.waiting) session.retryMs = 0;
-      endOldSessions(loop);
-      followPlannedStop(loop, command.table);
-      dropOldCancels(loop);
-      return retryWaitingSessions(loop);
+      return useTable(loop, command);
     case "lease":
       loop.lease = command;
       loop.isLeaseWanted = false;
@@ -194,38 +186,71 @@ function handleCommand(loop: RouterLoop, command: ThreadCommand): void {
       return listenAgain(loop);
     case "cancel":
       return applyCancelVerdict(loop, command.id, command.verdict);
-    case "seek":
-      return adoptCancel(loop, command);
     case "sought":
       return applyCancelLookup(loop, command.id, command);
-    case "errand_done":
-      return finishAdoptedCancel(loop, command.id);
+    case "query":
+      return answerQuery(loop, command);
     case "certificates":
-      return loadCertificates(loop, command.files);
+      loop.certificates = command.files;
+      return configureTls(loop);
     case "answer":
       loop.questions.get(command.id)?.(command.answer);
       return void loop.questions.delete(command.id);
-    case "stats": {
-      const { sequence, isSurvey } = command;
-      if (isSurvey) return beginSurvey(loop, sequence);
-      return loop.emit({
-        kind: "stats",
-        sequence,
-        stats: collectLoopStats(loop),
-      });
-    }
+    case "stats":
+      return loop.emit({ ...command, stats: collectLoopStats(loop) });
     case "stop":
       return;
   }
 }
 
-function loadCertificates(loop: RouterLoop, files: RouterCertificates): void {
-  try {
-    loop.sockets.useCertificates(files);
-  } catch (error) {
-    logRateLimited(loop, "warning", "The router can't load the certificates", {
-      reason: messageOf(error),
+function useTable(
+  loop: RouterLoop,
+  { table, hba }: Extract<ThreadCommand, { kind: "table" }>,
+): void {
+  const former = loop.table;
+  const differs = (key: keyof RoutingTable): boolean =>
+    JSON.stringify(table[key]) !== JSON.stringify(former[key]);
+  if (differs("primary")) loop.primarySinceMs = loop.nowMs;
+  if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
+  loop.table = table;
+  loop.access.setRules(hba);
+  if (differs("tlsParameters")) configureTls(loop);
+  for (const session of loop.waiting) session.retryMs = 0;
+  endOldSessions(loop);
+  followPlannedStop(loop, table);
+  dropOldCancels(loop);
+  retryWaitingSessions(loop);
+}
+
+function answerQuery(
+  loop: RouterLoop,
+  { query, sequence }: Extract<ThreadCommand, { kind: "query" }>,
+): void {
+  const answer = (part: Partial<SessionAnswer>): void =>
+    loop.emit({
+      kind: "result",
+      sequence,
+      result: { ...NO_SESSIONS, ...part },
     });
+  if (query.kind === "survey") beginSurvey(loop, sequence);
+  else if (query.kind === "cancel") adoptCancel(loop, query, answer);
+  else answer({ clients: findClients(loop, query.backends) });
+}
+
+function configureTls(loop: RouterLoop): void {
+  try {
+    if (loop.certificates) {
+      loop.sockets.configure(loop.certificates, loop.table.tlsParameters);
+    }
+  } catch (error) {
+    logRateLimited(
+      loop,
+      "warning",
+      "The router can't use the certificates or the ssl_ parameters",
+      {
+        reason: messageOf(error),
+      },
+    );
   }
 }
 

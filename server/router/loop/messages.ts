@@ -1,10 +1,10 @@
-import type { HostPort, Lsn } from "../../../base/mod.ts";
+import { formatHostPort, type HostPort, type Lsn } from "../../../base/mod.ts";
 import type { MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
-import type { MoveObstacle } from "../scripts/mod.ts";
-import type { RouterCertificates } from "./tls_sockets.ts";
 import type { RoutingTable, RoutingTarget } from "../routes/mod.ts";
+import type { PasswordProof } from "../scripts/mod.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
+import type { RouterCertificates } from "./tls_sockets.ts";
 
 /** Which port a client came through. */
 export type PortKind = "read_write" | "read_only";
@@ -40,35 +40,100 @@ export interface LoopSettings {
   readonly quietTimeoutMs: number;
   /** How long new statements are then held while open transactions end. */
   readonly holdTimeoutMs: number;
-  /** The custom settings that move with a session. */
+  /** Whether the router ends clients' TLS. */
+  readonly tls: "terminate" | "passthrough";
+  /** TLS passes through for a server name with this first label. */
+  readonly passthroughName: string;
+  /** Custom settings that a session may have, although nothing names them. */
   readonly sessionSettings: readonly string[];
   /** What the reads of a read-only session see, unless the session says otherwise. */
   readonly readAfter: "off" | "latest";
 }
 
-/** What a loop asks of the main thread, which can reach the agents. */
+/** What a router asks of a node, which can reach the agents. The answer is null if none could be had. */
 export type LoopQuestion =
-  /** The answer is the role's stored password, or empty if it has none with this salt. The salt is empty for MD5. */
+  /** The role's stored password; empty if the proof is not one of that password. */
   | {
     readonly kind: "verifier";
     readonly member: MemberId;
     readonly user: string;
-    readonly salt: string;
+    readonly proof: PasswordProof;
   }
-  /** The answer is an empty text once the member has replayed that far. `latest` is the primary's present position. */
+  /** An empty text once the member has replayed that far. `latest` is the primary's present position. */
   | {
     readonly kind: "replay";
     readonly member: MemberId;
     readonly lsn: Lsn | "latest";
+  }
+  /** An empty text once all routers will learn that this role cancels by process ID. */
+  | { readonly kind: "cancelling_role"; readonly user: string }
+  /** The process IDs that wait for standbys, with commas. */
+  | { readonly kind: "sync_waiters"; readonly member: MemberId }
+  /** The other routers' {@linkcode CancelLookupResult}, as JSON. */
+  | ({ readonly kind: "cancel" } & CancelRequest);
+
+/** What is asked of a router about its sessions. */
+export type SessionQuery =
+  /** Whether those on the primary could move. */
+  | { readonly kind: "survey" }
+  /** The clients of some backends, which are given by {@linkcode backendKeysOf}. */
+  | { readonly kind: "clients"; readonly backends: readonly string[] }
+  /** Cancel the statement of the session that has this key. */
+  | ({ readonly kind: "cancel" } & CancelRequest);
+
+/** The answer of a loop, a router or several routers. Only the part that was asked for is filled. */
+export interface SessionAnswer extends CancelLookupResult {
+  readonly survey: SessionSurvey;
+  /** The address of each backend's client. */
+  readonly clients: Readonly<Record<string, string>>;
+}
+
+/** Joins the answers of several loops or routers. */
+export function mergeSessionAnswers(
+  parts: readonly SessionAnswer[],
+): SessionAnswer {
+  const verdicts = Map.groupBy(
+    parts.flatMap(({ survey }) => survey),
+    ({ text }) => text,
+  );
+  return {
+    survey: [...verdicts.values()].map((same) =>
+      same.reduce((sum, { count }) => ({ ...sum, count: sum.count + count }))
+    ),
+    clients: Object.assign({}, ...parts.map(({ clients }) => clients)),
+    isTaken: parts.some(({ isTaken }) => isTaken),
+    members: [...new Set(parts.flatMap(({ members }) => members))],
   };
+}
+
+/** The answer of a router without sessions. */
+export const NO_SESSIONS: SessionAnswer = {
+  survey: [],
+  clients: {},
+  isTaken: false,
+  members: [],
+};
+
+/** Names a backend by its process ID, and by the router's end of its connection for where that ID is encrypted. */
+export function backendKeysOf(
+  member: MemberId,
+  pid: number,
+  router: HostPort,
+): [string, string] {
+  return [`${member} ${pid}`, `${member} ${formatHostPort(router)}`];
+}
 
 /** How far a loop has come before a planned stop. */
 export type StopProgress = Omit<RouterReport, "patienceMs">;
 
 /** How many of the primary's sessions can move, and how many can't, by reason. */
-export type SessionSurvey = Readonly<
-  Partial<Record<MoveObstacle | "movable", number>>
->;
+export type SessionSurvey = readonly {
+  /** A key of `MOVE_OBSTACLES`, or `movable`. */
+  readonly reason: string;
+  /** Continues the words "a session that"; empty for those that can move. */
+  readonly text: string;
+  readonly count: number;
+}[];
 
 /** How long the routes may be trusted, by the machine's monotonic clock. */
 export interface RouteLease {
@@ -77,23 +142,17 @@ export interface RouteLease {
   readonly renewMs: number;
 }
 
-/** A parsed cancel request and its raw packet. */
+/** A parsed cancel request. */
 export interface CancelRequest {
   readonly pid: number;
+  /** In hexadecimal digits. */
   readonly key: string;
-  readonly packet: Uint8Array;
 }
 
-/** Identifies a cancel request that one loop looks up in the others: that loop's index and its request id. */
-export interface CancelLookup {
-  readonly asker: number;
-  readonly id: number;
-}
-
-/** Whether a loop adopted a cancel request; if not, its servers with sessions whose keys are unknown. */
+/** Whether a router has carried out a cancel request; if not, the servers on which it has sessions with unknown keys. */
 export interface CancelLookupResult {
   readonly isTaken: boolean;
-  readonly targets: readonly RoutingTarget[];
+  readonly members: readonly MemberId[];
 }
 
 /** A command from the main thread to a router thread. */
@@ -113,17 +172,13 @@ export type ThreadCommand =
     readonly id: number;
     readonly verdict: CancelVerdict;
   }
-  /** Look up the target session of another loop's cancel request. */
-  | ({ readonly kind: "seek" } & CancelLookup & CancelRequest)
-  /** The merged lookup result of the other loops. */
+  /** What the other loops and routers have done with a cancel request that this loop has no session for. */
   | ({ readonly kind: "sought"; readonly id: number } & CancelLookupResult)
-  /** The adopting loop has finished the request. */
-  | { readonly kind: "errand_done"; readonly id: number }
-  /** With `isSurvey`, the loop first inspects its sessions on the primary. */
+  | { readonly kind: "stats"; readonly sequence: number }
   | {
-    readonly kind: "stats";
+    readonly kind: "query";
     readonly sequence: number;
-    readonly isSurvey?: boolean;
+    readonly query: SessionQuery;
   }
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }
@@ -168,10 +223,13 @@ export type ThreadEvent =
     readonly target: RoutingTarget;
     readonly pid: number;
   }
-  /** Requests a lookup of a cancel request's session in the other loops. */
+  /** Hands a cancel request to the other loops and routers. */
   | ({ readonly kind: "seek"; readonly id: number } & CancelRequest)
-  | ({ readonly kind: "sought" } & CancelLookup & CancelLookupResult)
-  | ({ readonly kind: "errand_done" } & CancelLookup)
+  | {
+    readonly kind: "result";
+    readonly sequence: number;
+    readonly result: SessionAnswer;
+  }
   | {
     readonly kind: "log";
     readonly level: "debug" | "info" | "warning";
@@ -220,6 +278,8 @@ export const SESSION_END_REASONS = [
   "not_moved",
   /** A read could not be shown the commits that it had asked for. */
   "read_after",
+  /** The session had moved, and then relied on something that a move does not keep. */
+  "lost_state",
 ] as const;
 
 /** One of {@linkcode SESSION_END_REASONS}. */
@@ -264,6 +324,4 @@ export interface RouterStats {
   readonly bytesFromServers: number;
   /** Sessions that went on with another server after a planned stop. */
   readonly moved: number;
-  /** Empty unless it was requested. */
-  readonly survey: SessionSurvey;
 }

@@ -1,17 +1,21 @@
 import type { RoutingTable } from "../routes/mod.ts";
+import { MoveObstacle } from "../scripts/mod.ts";
 import { hasSentWholeRequests } from "../wire/mod.ts";
 import {
   beginInspection,
-  hasUnansweredRequest,
   holdSession,
   isSessionIdle,
   knownObstacle,
   releaseSession,
   snapshotOfSession,
 } from "./holding.ts";
-import type { SessionSurvey, StopProgress } from "./messages.ts";
+import {
+  mergeSessionAnswers,
+  NO_SESSIONS,
+  type SessionSurvey,
+  type StopProgress,
+} from "./messages.ts";
 import { POLL_EVENT } from "./poller.ts";
-import { isMovingListener } from "./restoring.ts";
 import {
   type InspectionRound,
   isHolding,
@@ -20,7 +24,7 @@ import {
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { collectLoopStats } from "./stats.ts";
+import { hasUnansweredRequest } from "./termination.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;
@@ -38,12 +42,9 @@ const WATCH_MS = { holding: 2, inspecting: 10 };
 
 /** How long the loop may leave {@linkcode watchSessions} uncalled. */
 export function watchIntervalMs(
-  { round, moving, stop, progress }: RouterLoop,
+  { round, moving, stop }: RouterLoop,
 ): number {
-  const hasListeners = (progress?.listeners ?? 0) > 0;
-  if (moving.size > 0 || isHolding(stop) || hasListeners) {
-    return WATCH_MS.holding;
-  }
+  if (moving.size > 0 || isHolding(stop)) return WATCH_MS.holding;
   return round === null ? Infinity : WATCH_MS.inspecting;
 }
 
@@ -57,12 +58,12 @@ function beginRound(loop: RouterLoop): InspectionRound {
   return loop.round = {
     startMs: loop.nowMs,
     verdicts: new Map(),
-    namedSettings: new Map(),
+    databases: new Map(),
     surveys: [],
   };
 }
 
-/** Inspects the sessions on the primary, and then answers a request for statistics. */
+/** Inspects the sessions on the primary, and then answers the query. */
 export function beginSurvey(loop: RouterLoop, sequence: number): void {
   beginRound(loop).surveys.push(sequence);
 }
@@ -117,11 +118,13 @@ function isConcerned(
 function onTraffic(loop: RouterLoop, session: RouterSession): boolean {
   const { round, stop } = loop;
   const { parser, readable, client } = session;
-  if (!round || !parser || !readable || readable.isReplication) return false;
+  if (!round || !parser || !readable || readable.login?.isReplication) {
+    return false;
+  }
   if (session.stage !== "open" || !isConcerned(loop, session)) return false;
   if (!isHolding(stop)) return inspectOnce(loop, session, round);
   if (isSessionIdle(session)) {
-    const isKnown = knownObstacle(session) ?? snapshotOfSession(session);
+    const isKnown = knownObstacle(loop, session) ?? snapshotOfSession(session);
     if (isKnown) holdSession(loop, session);
     else beginInspection(loop, session, round);
     return true;
@@ -141,7 +144,7 @@ function inspectOnce(
   round: InspectionRound,
 ): boolean {
   if (round.verdicts.has(session) || !isSessionIdle(session)) return false;
-  const obstacle = knownObstacle(session);
+  const obstacle = knownObstacle(loop, session);
   if (obstacle !== null || snapshotOfSession(session) !== null) {
     round.verdicts.set(session, obstacle ?? "movable");
     return false;
@@ -160,7 +163,7 @@ function isBusy(session: RouterSession): boolean {
   const { stage, readable, hasLogin } = session;
   if (stage === "held" || stage === "connecting") return false;
   if (stage !== "open" || hasLogin) return true;
-  return readable !== null && !readable.isReplication &&
+  return readable !== null && !readable.login?.isReplication &&
     !isSessionIdle(session);
 }
 
@@ -193,19 +196,19 @@ function advanceStop(
 }
 
 function surveyOf(
+  loop: RouterLoop,
   { verdicts }: InspectionRound,
   sessions: readonly RouterSession[],
 ): SessionSurvey {
-  const counts: Record<string, number> = {};
-  for (const session of sessions) {
-    if (session.hasLogin || !session.target?.epoch) continue;
-    const verdict = verdicts.get(session) ?? knownObstacle(session) ??
-      (session.stage === "open" && isBusy(session)
-        ? "open_transaction"
-        : "unreadable");
-    counts[verdict] = (counts[verdict] ?? 0) + 1;
-  }
-  return counts;
+  return sessions.filter(({ hasLogin, target }) => !hasLogin && target?.epoch)
+    .map((session) => {
+      const isOpen = session.stage === "open" && isBusy(session);
+      const verdict = verdicts.get(session) ?? knownObstacle(loop, session) ??
+        new MoveObstacle(isOpen ? "open_transaction" : "unreadable");
+      return verdict === "movable"
+        ? { reason: verdict, text: "", count: 1 }
+        : { ...verdict, count: 1 };
+    });
 }
 
 function advanceSurvey(
@@ -215,16 +218,16 @@ function advanceSurvey(
 ): void {
   const elapsedMs = loop.nowMs - round.startMs;
   const isAwaited = (session: RouterSession): boolean =>
-    !round.verdicts.has(session) && !knownObstacle(session) &&
+    !round.verdicts.has(session) && !knownObstacle(loop, session) &&
     (elapsedMs < loop.settings.holdTimeoutMs || session.stage !== "open" ||
       isSessionIdle(session));
   if (elapsedMs < MAX_SURVEY_MS && concerned.some(isAwaited)) return;
-  const stats = {
-    ...collectLoopStats(loop),
-    survey: surveyOf(round, concerned),
-  };
+  const result = mergeSessionAnswers([{
+    ...NO_SESSIONS,
+    survey: surveyOf(loop, round, concerned),
+  }]);
   for (const sequence of round.surveys.splice(0)) {
-    loop.emit({ kind: "stats", sequence, stats });
+    loop.emit({ kind: "result", sequence, result });
   }
 }
 
@@ -253,12 +256,10 @@ export function watchSessions(loop: RouterLoop): void {
 }
 
 function reportProgress(loop: RouterLoop): void {
-  const { stop, moving, sessions } = loop;
+  const { stop } = loop;
   const progress: StopProgress = {
     stop: stop?.id ?? null,
     stage: stop === null || stop.stage === "over" ? "held" : stop.stage,
-    listeners:
-      [...isHolding(stop) ? sessions : moving].filter(isMovingListener).length,
   };
   if (JSON.stringify(progress) === JSON.stringify(loop.progress)) return;
   loop.progress = progress;

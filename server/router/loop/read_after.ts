@@ -17,8 +17,11 @@ export function setReadAfter(
 ): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
-  const value = word === "default" ? loop.settings.readAfter : word;
-  const wanted = value === "latest" ? value : parseLsn(given);
+  const value = word === "default"
+    ? session.readable?.login?.readAfter?.toLowerCase() ||
+      loop.settings.readAfter
+    : word;
+  const wanted = value === "latest" ? value : parseLsn(value);
   if (wanted === null && value !== "off") {
     return terminateSession(loop, session, "read_after", {
       code: "22023",

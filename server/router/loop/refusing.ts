@@ -1,6 +1,12 @@
-import { type ClientRefusal, encodeClientRefusal } from "../wire/mod.ts";
+import type { RouterScript } from "../scripts/mod.ts";
+import {
+  type ClientRefusal,
+  encodeClientRefusal,
+  parseFirstPacket,
+} from "../wire/mod.ts";
 import type { ClientRefusalReason } from "./messages.ts";
 import { POLL_EVENT } from "./poller.ts";
+import { handshakeTls, runSessionScript } from "./script_runner.ts";
 import {
   closeRouterSession,
   leaveWaitingRoom,
@@ -45,6 +51,13 @@ export function refuseClient(
   if (session.asksEncryption && !session.server) {
     return declineEncryption(loop, session, refusal);
   }
+  const isHandshake = parseFirstPacket(session.held).kind === "tls";
+  if (
+    isHandshake && !session.hasTls && reason !== "startup_timeout" &&
+    loop.sockets.hasCertificates()
+  ) {
+    return refuseInsideTls(loop, session, refusal);
+  }
   loop.sockets.send(
     session.client.fd,
     ...sized(encodeClientRefusal(refusal)),
@@ -52,7 +65,22 @@ export function refuseClient(
   closeRouterSession(loop, session);
 }
 
-/** A client that requests encryption can display an error only after the request is declined. */
+/** The handshake was to pass through. The router makes it instead, so that the client can read the error. */
+function refuseInsideTls(
+  loop: RouterLoop,
+  session: RouterSession,
+  refusal: ClientRefusal,
+): void {
+  const hello = session.held;
+  function* accept(): RouterScript<void> {
+    yield* handshakeTls(loop, session.client, hello);
+    awaitStartupToRefuse(loop, session, refusal);
+  }
+  leaveWaitingRoom(loop, session);
+  runSessionScript(loop, session, "negotiating", accept());
+}
+
+/** Without a certificate of the router's, a client that requests encryption can display an error only after the request is declined. */
 function declineEncryption(
   loop: RouterLoop,
   session: RouterSession,
@@ -68,18 +96,28 @@ function declineEncryption(
   ) {
     return closeRouterSession(loop, session);
   }
+  awaitStartupToRefuse(loop, session, refusal);
+}
+
+function awaitStartupToRefuse(
+  loop: RouterLoop,
+  session: RouterSession,
+  refusal: ClientRefusal,
+): void {
   session.stage = "refusing";
   session.held = encodeClientRefusal(refusal);
   session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
   setPollInterest(loop, session.client, POLL_EVENT.readable);
 }
 
-/** Sends the pending refusal once the client has sent its unencrypted startup packet. */
+/** Sends the pending refusal once the client has sent its startup packet. */
 export function sendPendingRefusal(
   loop: RouterLoop,
   session: RouterSession,
 ): void {
-  if (loop.sockets.receive(session.client.fd, loop.buffer) > 0) {
+  const got = loop.sockets.receive(session.client.fd, loop.buffer);
+  if (got === -1) return;
+  if (got > 0) {
     loop.sockets.send(session.client.fd, ...sized(session.held));
   }
   closeRouterSession(loop, session);

@@ -1,3 +1,4 @@
+import { present } from "../../../base/mod.ts";
 import {
   bytesOfRawText,
   discountCopySyncs,
@@ -5,8 +6,11 @@ import {
   parseBackendMessages,
   parseFrontendMessages,
   type RawText,
+  rawTextOf,
 } from "../wire/mod.ts";
+import { skipCancelledRequest } from "./held_cancel.ts";
 import { trackLogin } from "./logins.ts";
+import { amendErrors, checkStatementNotes } from "./lost_state.ts";
 import { POLL_EVENT } from "./poller.ts";
 import { gateStatement } from "./read_after.ts";
 import {
@@ -42,6 +46,26 @@ export function startRelay(
   }
   setPollInterest(loop, session.client, POLL_EVENT.readable);
   setPollInterest(loop, server, POLL_EVENT.readable);
+}
+
+/** Goes on relaying after a script or a hold, first with what was read meanwhile. */
+export function resumeRelay(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+  forClient: RawText,
+): void {
+  startRelay(loop, session, server);
+  relayText(loop, session, forClient, true);
+  relayUnsent(loop, session);
+}
+
+function relayUnsent(loop: RouterLoop, session: RouterSession): void {
+  const { readable } = session;
+  if (!readable) return;
+  const { unsent } = readable;
+  readable.unsent = "";
+  relayText(loop, session, unsent, false);
 }
 
 /** Handles events on a session's client socket. */
@@ -90,6 +114,10 @@ function forward(
   to: Endpoint,
   isServer: boolean,
 ): void {
+  if (!isServer && session.readable?.skipped) {
+    skipCancelledRequest(loop, session);
+    return relayUnsent(loop, session);
+  }
   if (!isServer && loop.onTraffic?.(session)) return;
   const got = loop.sockets.receive(from.fd, loop.buffer);
   if (got === 0) return forwardHalfClose(loop, session, from, to);
@@ -107,22 +135,59 @@ function relayBytes(
   got: number,
   isServer: boolean,
 ): void {
-  const { client, server } = session;
+  const { client, server, readable, parser } = session;
   if (server === null) return;
-  const from = isServer ? server : client;
-  const to = isServer ? client : server;
   const { counters } = loop;
   session.lastTrafficMs = loop.nowMs;
   const at = isServer ? 1 : 0;
   counters.bytes[at] = (counters.bytes[at] ?? 0) + got;
   const size = parseTraffic(loop, session, bytes, got, isServer);
   if (session.hasLogin) trackLogin(loop, session, isServer, got);
-  const isGated = !isServer && gateStatement(loop, session);
-  if (session.stage !== "open") return;
+  if (!isServer) {
+    const isGated = session.stage === "open" && gateStatement(loop, session);
+    if (session.stage !== "open") return;
+    return send(loop, session, client, server, bytes, size, isGated);
+  }
+  if (readable?.untold || parser?.errors?.length) {
+    sendAmended(loop, session, server, rawTextOf(bytes, 0, size));
+  } else send(loop, session, server, client, bytes, size, false);
+  if (size < got && session.stage === "open") {
+    terminateSession(loop, session, "cancelled_wait");
+  }
+}
+
+function sendAmended(
+  loop: RouterLoop,
+  session: RouterSession,
+  server: Endpoint,
+  answer: RawText,
+): void {
+  const readable = present(session.readable, "a moved session's messages");
+  const { text, isLost } = amendErrors(
+    answer,
+    session.parser?.errors?.splice(0) ?? [],
+  );
+  const bytes = bytesOfRawText(readable.untold + text);
+  readable.untold = "";
+  send(loop, session, server, session.client, bytes, bytes.length, false);
+  if (isLost && session.stage === "open") {
+    terminateSession(loop, session, "lost_state");
+  }
+}
+
+/** Sends as many bytes as the other side accepts, and none while they are gated. */
+function send(
+  loop: RouterLoop,
+  session: RouterSession,
+  from: Endpoint,
+  to: Endpoint,
+  bytes: Uint8Array,
+  size: number,
+  isGated: boolean,
+): void {
   const sent = size === 0 || isGated
     ? 0
     : loop.sockets.send(to.fd, bytes, size);
-  if (size < got) return terminateSession(loop, session, "cancelled_wait");
   if (sent === size) return;
   if (sent === -2) return closeRouterSession(loop, session);
   // Backpressure: stop reading until the other side has accepted the rest.
@@ -134,7 +199,7 @@ function relayBytes(
 
 /** Returns how many of the bytes may be forwarded. */
 function parseTraffic(
-  { nowMs }: RouterLoop,
+  loop: RouterLoop,
   session: RouterSession,
   bytes: Uint8Array,
   got: number,
@@ -146,11 +211,17 @@ function parseTraffic(
   if (isServer) {
     const size = parseBackendMessages(parser, bytes, got);
     discountCopySyncs(frontend, parser);
+    readable.hasNewStyle ||= parser.hasNewStyle && frontend.hasPrepared;
+    parser.hasNewStyle = false;
     return size;
   }
-  if (isConversationIdle(frontend, parser)) session.busySinceMs = nowMs;
+  if (isConversationIdle(frontend, parser)) session.busySinceMs = loop.nowMs;
   readable.inspected = null;
   parseFrontendMessages(frontend, bytes, got);
+  // Anybody can send a statement before a login has succeeded.
+  if (frontend.notes && parser.readyCount > 0) {
+    checkStatementNotes(loop, session, frontend.notes);
+  }
   return got;
 }
 

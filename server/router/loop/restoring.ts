@@ -1,30 +1,39 @@
 import { messageOf, present } from "../../../base/mod.ts";
+import type { Epoch } from "../../../pg/cluster/mod.ts";
 import type { RoutingTarget } from "../routes/mod.ts";
 import {
   logInAgain,
+  type MoveObstacle,
   MoveRefusal,
   rebuildSession,
   type RouterScript,
   ServerRefusal,
   type SessionSnapshot,
+  unloggedObstacle,
 } from "../scripts/mod.ts";
 import {
-  bytesOfRawText,
   encodeRawMessage,
+  lowerAscii,
   type RawMessage,
   type RawText,
-  readLogin,
   unnamedStatementOf,
 } from "../wire/mod.ts";
-import { hbaObjection, openServerEndpoint } from "./connecting.ts";
+import {
+  hbaObjection,
+  openServerEndpoint,
+  READ_ONLY_SETTING,
+  startupPacketFor,
+} from "./connecting.ts";
 import {
   endUnmovedSession,
+  knownObstacle,
   parkSession,
   snapshotOfSession,
 } from "./holding.ts";
-import { relayText, startRelay } from "./relay.ts";
+import { resumeRelay } from "./relay.ts";
 import {
   awaitAnswer,
+  handshakeTls,
   openSocketLine,
   requestTls,
   runSessionScript,
@@ -42,26 +51,43 @@ const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300"];
 /** A server that has just opened may not have loaded its rules yet. */
 const NO_RULE_CODE = "28000";
 
-/** Whether a session listens to a channel, and is on its way to another server. */
-export function isMovingListener(session: RouterSession): boolean {
-  return Boolean(session.readable?.move) &&
-    (snapshotOfSession(session)?.channels.length ?? 0) > 0;
+/** How long a session waits to learn what its former primary had in its unlogged relations. */
+const UNLOGGED_WAIT_MS = 2000;
+
+/** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
+function lostUnloggedFiles(
+  { table }: RouterLoop,
+  epoch: Epoch,
+): readonly string[] | null {
+  if (epoch === 0 || table.keptUnlogged.includes(epoch)) return [];
+  return table.unlogged.find((one) => one.epoch === epoch)?.filled ?? null;
 }
 
-/** Begins to restore parked sessions: first listeners, then those whose clients wait. */
+function awaitsUnloggedReport(
+  loop: RouterLoop,
+  session: RouterSession,
+): boolean {
+  const facts = snapshotOfSession(session)?.facts;
+  return !!facts && loop.nowMs - loop.primarySinceMs < UNLOGGED_WAIT_MS &&
+    lostUnloggedFiles(loop, session.readable?.move?.epoch ?? 0) === null &&
+    unloggedObstacle(facts, null) !== null;
+}
+
+/** Begins to restore parked sessions, first those whose clients wait. */
 export function restoreParkedSessions(loop: RouterLoop): void {
   const all = [...loop.moving];
   const parked = all.filter(({ stage, retryMs }) =>
     stage === "parked" && retryMs <= loop.nowMs
   );
-  const rank = (session: RouterSession): number =>
-    isMovingListener(session) ? 0 : session.readable?.move?.isWanted ? 1 : 2;
+  const isWanted = ({ readable }: RouterSession): boolean =>
+    readable?.move?.isWanted === true;
   let restoring = all.filter(({ stage }) => stage === "restoring").length;
-  for (const session of parked.sort((a, b) => rank(a) - rank(b))) {
-    const target = chooseTarget(loop, session, rank(session) === 0);
+  for (const session of parked.sort((a, b) => +isWanted(b) - +isWanted(a))) {
+    const target = chooseTarget(loop, session);
     if (target === null) session.failed = [];
+    else if (awaitsUnloggedReport(loop, session)) continue;
     else if (
-      restoring >= MAX_RESTORING[rank(session) < 2 ? "wanted" : "idle"]
+      restoring >= MAX_RESTORING[isWanted(session) ? "wanted" : "idle"]
     ) {
       if (session.readable?.move?.failures !== 0) continue;
       // It waits only for its turn.
@@ -102,14 +128,10 @@ function* restore(
     if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
       throw new MoveRefusal("the new primary may lack some of its commits");
     }
-    const server = yield* connectAgain(loop, session, target);
-    const forClient = yield* rebuild(loop, session, server, snapshot);
-    loop.moving.delete(session);
-    loop.counters.moved += 1;
-    readable.move = readable.inspected = null;
-    session.failed = [];
-    startRelay(loop, session, server);
-    relayText(loop, session, move.undelivered + forClient, true);
+    const obstacle = knownObstacle(loop, session) ??
+      unloggedObstacle(snapshot.facts, lostUnloggedFiles(loop, move.epoch)) ??
+      (yield* moveSession(loop, session, target, snapshot));
+    if (obstacle) endUnmovedSession(loop, session, obstacle);
   } catch (error) {
     const failure = messageOf(error);
     const isFinal = error instanceof MoveRefusal ||
@@ -136,25 +158,33 @@ function* connectAgain(
   if (!server || !loop.sockets.isConnected(server.fd)) {
     throw new Error(`node ${target.member} can't be reached`);
   }
-  if (session.hasTls) yield* requestTls(loop, server);
+  if (session.hasTls) {
+    yield* requestTls(loop, server);
+    yield* handshakeTls(loop, server, null);
+  }
   session.deadlineMs = deadlineMs;
   return server;
 }
 
-/** Returns what the client must learn: the new server's parameters, and notifications. */
-function* rebuild(
+/** Logs in at a target and rebuilds the session there. If it is the same as before, it goes on; else this says why not. */
+export function* moveSession(
   loop: RouterLoop,
   session: RouterSession,
-  end: Endpoint,
+  target: RoutingTarget,
   snapshot: SessionSnapshot,
-): RouterScript<RawText> {
-  const readable = present(session.readable, "a parked session's messages");
-  const { startup, credential, frontend } = readable;
-  const login = readLogin(bytesOfRawText(startup));
-  const encryption = session.hasTls ? "tls" : "none";
-  const objection = hbaObjection(loop, session, encryption, login);
+): RouterScript<MoveObstacle | null> {
+  const readable = present(session.readable, "a moving session's messages");
+  const parser = present(session.parser, "a moving session's answers");
+  const { login, credential, frontend } = readable;
+  const { member, epoch } = target;
+  const end = yield* connectAgain(loop, session, target);
+  const objection = hbaObjection(
+    loop,
+    session,
+    session.hasTls ? "tls" : "none",
+    login,
+  );
   if (objection !== null) throw new MoveRefusal(objection);
-  const { member, epoch } = present(session.target, "a target");
   const { lsn } = snapshot;
   // The session must not see an older state than it has seen.
   const isBehind = epoch === 0 &&
@@ -162,23 +192,42 @@ function* rebuild(
       null;
   if (isBehind) throw new Error(`node ${member} is too far behind`);
   const server = openSocketLine(loop, session, end);
-  // Only a parameter's last value is passed on. Some clients refuse the defaults that come before it.
   const parameters = new Map<RawText, RawText>();
-  let notifications = "";
-  const onOther = (message: RawMessage): void => {
-    const [name = ""] = message.body.split("\0", 1);
-    if (message.type === "S") parameters.set(name, encodeRawMessage(message));
-    else notifications += encodeRawMessage(message);
+  const onOther = ({ type, body }: RawMessage): void => {
+    const [name = "", value = ""] = body.split("\0", 2);
+    if (type === "S") parameters.set(name, value);
   };
   const backendKey = yield* logInAgain(server, {
-    startup,
+    startup: startupPacketFor(session, readable),
     credential: credential ?? { kind: "other" },
     serverHash: loop.sockets.certificateHash(end.fd),
     findVerifier: verifierLookup(loop, session, login?.user ?? ""),
     onOther,
   });
-  const unnamed = unnamedStatementOf(frontend) ?? "";
-  yield* rebuildSession(server, snapshot, unnamed, onOther);
+  const obstacle = yield* rebuildSession(server, {
+    snapshot,
+    unnamed: unnamedStatementOf(frontend) ?? "",
+    exempt: session.portKind === "read_only" ? READ_ONLY_SETTING : null,
+    onOther,
+  });
+  if (obstacle) return obstacle;
+  for (const [name, value] of parameters) {
+    if (parser.parameters.get(name) === value) continue;
+    parser.parameters.set(name, value);
+    readable.untold += encodeRawMessage({
+      type: "S",
+      body: `${name}\0${value}\0`,
+    });
+  }
   readable.backendKey = backendKey;
-  return [...parameters.values(), notifications, server.unread()].join("");
+  readable.mayMissSequence = snapshot.facts.sequenceReader !== null;
+  readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name))
+    .filter((name) => name.includes("."));
+  readable.move = readable.inspected = null;
+  parser.errors = [];
+  session.failed = [];
+  loop.moving.delete(session);
+  loop.counters.moved += 1;
+  resumeRelay(loop, session, end, server.unread());
+  return null;
 }

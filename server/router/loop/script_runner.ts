@@ -25,7 +25,8 @@ const HEADER_BYTES = 5;
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** A script reads a client only before that has logged in. */
 const MAX_CLIENT_BYTES = 64 * 1024;
-const TAKES_TLS = "S".charCodeAt(0);
+/** A server's answer to a request for TLS that it accepts. */
+export const TAKES_TLS: number = "S".charCodeAt(0);
 
 /** A script's line on a socket. */
 export interface SocketLine extends ScriptLine {
@@ -154,13 +155,13 @@ export function openSocketLine(
   };
 }
 
-/** Makes the TLS handshake on a socket, with the router in this role. */
+/** Makes the TLS handshake: with a client whose first bytes were read, or with a server. */
 export function* handshakeTls(
   loop: RouterLoop,
   end: Endpoint,
-  role: "server" | "client",
+  hello: Uint8Array | null,
 ): RouterScript<void> {
-  loop.sockets.startTls(end.fd, role);
+  loop.sockets.startTls(end.fd, hello);
   for (;;) {
     const awaited = loop.sockets.handshake(end.fd);
     if (awaited === "done") return;
@@ -168,7 +169,7 @@ export function* handshakeTls(
   }
 }
 
-/** Asks a server for TLS, and makes the handshake. */
+/** Asks a server for TLS. The handshake comes next. */
 export function* requestTls(
   loop: RouterLoop,
   server: Endpoint,
@@ -177,7 +178,6 @@ export function* requestTls(
   const answer = new Uint8Array(1);
   yield* receiveSome(loop, server, answer);
   if (answer[0] !== TAKES_TLS) throw new Error("the server declines TLS");
-  yield* handshakeTls(loop, server, "client");
 }
 
 /** Asks the main thread, and waits for its answer. */
@@ -203,8 +203,8 @@ export function verifierLookup(
   user: string,
 ): FindVerifier {
   const member = session.target?.member ?? 0;
-  return function* (salt): ReturnType<FindVerifier> {
-    const question = { kind: "verifier", member, user, salt } as const;
+  return function* (proof): ReturnType<FindVerifier> {
+    const question = { kind: "verifier", member, user, proof } as const;
     const verifier = yield* awaitAnswer(loop, session, question);
     if (verifier !== null) return verifier || null;
     throw new Error(`the agent of node ${member} does not answer; try again`);

@@ -81,8 +81,8 @@ export interface Sockets {
   ): { readonly fd: number; readonly from: HostPort } | "full" | null;
   /** Begins to connect; null when that failed at once. */
   connect(address: HostPort): number | null;
-  /** The local IP address of a connection. */
-  ownHost(fd: number): string;
+  /** The local end of a connection. */
+  ownAddress(fd: number): HostPort;
   /** Whether the connect succeeded. Call it once the socket is writable. */
   isConnected(fd: number): boolean;
   /** Returns the bytes read: 0 at end of stream, -1 if it would block, -2 on error. */
@@ -167,10 +167,10 @@ export function createSockets(libc: Libc): Sockets {
       call.close(fd);
       return null;
     },
-    ownHost: (fd) => {
+    ownAddress: (fd) => {
       size[0] = MAX_ADDRESS_BYTES;
       call.getsockname(fd, from, size);
-      return decodeAddress(from).host;
+      return decodeAddress(from);
     },
     isConnected: (fd) => {
       size[0] = 4;

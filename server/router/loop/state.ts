@@ -6,16 +6,26 @@ import {
   type RoutingTable,
   type RoutingTarget,
 } from "../routes/mod.ts";
-import type {
-  MoveObstacle,
-  RouterScript,
-  SessionCredential,
-  SessionSnapshot,
+import {
+  type DatabaseMoveFacts,
+  type MoveObstacle,
+  type RouterScript,
+  ServerRefusal,
+  type SessionCredential,
+  type SessionSnapshot,
 } from "../scripts/mod.ts";
-import type { BackendParser, FrontendParser, RawText } from "../wire/mod.ts";
+import {
+  type BackendParser,
+  decodeRawText,
+  type FrontendParser,
+  type MessageFraming,
+  type RawText,
+  type StartupParameters,
+} from "../wire/mod.ts";
 import { createHbaCheck, type HbaCheck } from "./hba_check.ts";
 import type { Libc } from "./libc.ts";
 import {
+  type CancelRequest,
   CLIENT_REFUSAL_REASONS,
   type ClientRefusalReason,
   type LoopQuestion,
@@ -30,7 +40,11 @@ import {
 import { createPoller, type Poller } from "./poller.ts";
 import type { SharedState } from "./shared_state.ts";
 import { createSockets } from "./sockets.ts";
-import { type TlsSockets, withTls } from "./tls_sockets.ts";
+import {
+  type RouterCertificates,
+  type TlsSockets,
+  withTls,
+} from "./tls_sockets.ts";
 
 /** One of a session's two connections. */
 export interface Endpoint {
@@ -81,13 +95,26 @@ export interface ReadableSession {
   readonly frontend: FrontendParser;
   /** The client's startup packet. */
   readonly startup: RawText;
-  readonly isReplication: boolean;
+  /** Null if that can't be parsed. */
+  readonly login: StartupParameters | null;
   /** Null until the login has ended. */
   credential: SessionCredential | null;
   /** The body of the present server's BackendKeyData, if the client has that of an earlier one. */
   backendKey: RawText | null;
   /** The result of an inspection since which the client has sent nothing. */
   inspected: SessionSnapshot | MoveObstacle | null;
+  /** The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one. */
+  carried: readonly RawText[];
+  /** Whether the style of dates or strings has changed since the client has prepared a statement. */
+  hasNewStyle: boolean;
+  /** Whether it has moved, and a definition in its database reads `currval`. */
+  mayMissSequence: boolean;
+  /** The parameters that a move has changed. They go with the next answer, because an idle client expects nothing. */
+  untold: RawText;
+  /** Set while the rest of a request is skipped that was cancelled before it reached a server. */
+  skipped: MessageFraming | null;
+  /** What the client has sent after that request. */
+  unsent: RawText;
   /** Set from the hold until the session goes on or ends. */
   move: SessionMove | null;
 }
@@ -98,8 +125,6 @@ export interface SessionMove {
   readonly epoch: Epoch;
   /** Whether the client has sent something, and so waits. */
   isWanted: boolean;
-  /** Notifications from the former server that the client has not got yet. */
-  undelivered: RawText;
   /** How often a server could not be reached or was not ready, and the last reason. */
   failures: number;
   failure: string;
@@ -121,9 +146,9 @@ export interface LoopStop {
 export interface InspectionRound {
   readonly startMs: number;
   readonly verdicts: Map<RouterSession, MoveObstacle | "movable">;
-  /** By database, the custom settings that its functions and policies name. */
-  readonly namedSettings: Map<string, readonly RawText[]>;
-  /** The statistics requests that wait for its end. */
+  /** By role and database, what a session has found there. */
+  readonly databases: Map<string, { facts: DatabaseMoveFacts | null }>;
+  /** The queries that wait for its end. */
   readonly surveys: number[];
 }
 
@@ -146,6 +171,10 @@ export interface RouterSession {
   awaitsHeader: boolean;
   /** Whether the held bytes are an encryption request. */
   asksEncryption: boolean;
+  /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
+  hasAgreedToTls: boolean;
+  /** The connection that a reader has, while it tries to get one to a standby. */
+  formerServer: Endpoint | null;
   target: RoutingTarget | null;
   /** The parser of server messages; null where the encryption passes through. */
   parser: BackendParser | null;
@@ -194,8 +223,7 @@ export interface RouterSession {
 /** A cancel request under way. */
 export interface PendingCancel {
   readonly id: number;
-  readonly pid: number;
-  readonly packet: Uint8Array;
+  readonly request: CancelRequest;
   /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
   readonly aim:
     | { readonly session: RouterSession; readonly readyCount: number }
@@ -263,6 +291,10 @@ export interface RouterLoop {
   onTraffic: ((session: RouterSession) => boolean) | null;
   /** Since when the table has named its present primary. */
   primarySinceMs: number;
+  /** Since when it has named its present standbys. */
+  standbysSinceMs: number;
+  /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
+  readonly reportedRoles: Set<string>;
   /** The pending cancel requests of this loop, by id. */
   readonly cancels: Map<number, PendingCancel>;
   readonly cancelConnections: Set<CancelConnection>;
@@ -275,6 +307,7 @@ export interface RouterLoop {
   /** Whether all sessions were established at the last sweep, and no client has arrived since. */
   isCalm: boolean;
   table: RoutingTable;
+  certificates: RouterCertificates | null;
   lease: RouteLease;
   /** Whether a lease renewal has been requested. */
   isLeaseWanted: boolean;
@@ -329,6 +362,8 @@ export function createRouterLoop(
     progress: null,
     onTraffic: null,
     primarySinceMs: 0,
+    standbysSinceMs: 0,
+    reportedRoles: new Set(),
     cancels: new Map(),
     cancelConnections: new Set(),
     listeners: new Map(),
@@ -346,6 +381,7 @@ export function createRouterLoop(
     loopsAtLastRequest: 0,
     isCalm: true,
     table: EMPTY_ROUTING_TABLE,
+    certificates: null,
     lease: { untilMs: 0, renewMs: 0 },
     isLeaseWanted: false,
     isDrained: false,
@@ -399,12 +435,28 @@ export function closeRouterSession(
   forgetKey(loop, session);
   if (!session.isClientGone) loop.poller.remove(session.client.fd);
   if (session.server) loop.poller.remove(session.server.fd);
-  session.server = null;
+  if (session.formerServer) loop.poller.remove(session.formerServer.fd);
+  session.server = session.formerServer = null;
   session.script = null;
+  logFailedLogin(loop, session);
   loop.sessions.delete(session);
   loop.moving.delete(session);
   loop.shared.releaseClient(loop.index);
   leaveWaitingRoom(loop, session);
+}
+
+/** PostgreSQL's own log has only the router's address. */
+function logFailedLogin(
+  loop: RouterLoop,
+  { parser, readable, from }: RouterSession,
+): void {
+  if (!parser?.loginError) return;
+  logRateLimited(loop, "info", "A login failed", {
+    client: from,
+    user: readable?.login?.user,
+    database: readable?.login?.database,
+    detail: decodeRawText(new ServerRefusal(parser.loginError).message),
+  });
 }
 
 /** Stops counting a session towards max_connections. */

@@ -1,4 +1,9 @@
-import type { RouterStats, TargetCount } from "./messages.ts";
+import { rawIntegerAt } from "../wire/mod.ts";
+import {
+  backendKeysOf,
+  type RouterStats,
+  type TargetCount,
+} from "./messages.ts";
 import type { RouterLoop } from "./state.ts";
 import { hasRouteLease } from "./targets.ts";
 
@@ -48,6 +53,27 @@ export function collectLoopStats(loop: RouterLoop): RouterStats {
     bytesFromClients: counters.bytes[0] ?? 0,
     bytesFromServers: counters.bytes[1] ?? 0,
     moved: counters.moved,
-    survey: {},
   };
+}
+
+/** Finds the clients of some backends. */
+export function findClients(
+  { sessions, sockets }: RouterLoop,
+  backends: readonly string[],
+): Record<string, string> {
+  const wanted = new Set(backends);
+  const clients: Record<string, string> = {};
+  for (const { target, server, parser, readable, host } of sessions) {
+    if (!target || !server) continue;
+    const moved = readable?.backendKey;
+    const pid = moved ? rawIntegerAt(moved, 0) : parser?.pid ?? 0;
+    const [byPid, byPort] = backendKeysOf(
+      target.member,
+      pid,
+      pid === 0 ? sockets.ownAddress(server.fd) : target,
+    );
+    const key = pid === 0 ? byPort : byPid;
+    if (wanted.has(key)) clients[key] = host;
+  }
+  return clients;
 }

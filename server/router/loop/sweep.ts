@@ -2,6 +2,7 @@ import { closeCancelConnection } from "./cancels.ts";
 import { failConnect, retryWaitingSessions } from "./connecting.ts";
 import { refuseAfterWait, refuseClient } from "./refusing.ts";
 import { giveUpParkedSession } from "./restoring.ts";
+import { returnReaders } from "./returning.ts";
 import { resumeScript } from "./script_runner.ts";
 import {
   closeRouterSession,
@@ -22,6 +23,7 @@ export function sweepSessions(loop: RouterLoop): void {
     }
   }
   retryWaitingSessions(loop);
+  returnReaders(loop);
 }
 
 function sweepSession(loop: RouterLoop, session: RouterSession): void {

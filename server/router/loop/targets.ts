@@ -1,9 +1,6 @@
 import type { RoutingTarget } from "../routes/mod.ts";
 import { isHolding, type RouterLoop, type RouterSession } from "./state.ts";
 
-/** How long other sessions wait for moved ones to listen again on a new primary. */
-const LISTENERS_WAIT_MS = 500;
-
 /** Whether the routes were confirmed within the last election timeout. */
 export function hasRouteLease(loop: RouterLoop): boolean {
   return loop.nowMs < loop.lease.untilMs;
@@ -27,8 +24,7 @@ function trustedPrimary(
  */
 export function chooseTarget(
   loop: RouterLoop,
-  { portKind, failed }: RouterSession,
-  isListener = false,
+  { portKind, failed, readAfter }: RouterSession,
 ): RoutingTarget | null {
   const { table, stop } = loop;
   const isUsable = (
@@ -38,9 +34,7 @@ export function chooseTarget(
     !(isHolding(stop) && stop?.members.includes(target.member));
   if (portKind === "read_write") {
     const primary = trustedPrimary(loop, table.primary);
-    const awaitsListeners = table.hasHeldListeners && !isListener &&
-      loop.nowMs - loop.primarySinceMs < LISTENERS_WAIT_MS;
-    return isUsable(primary) && !awaitsListeners ? primary : null;
+    return isUsable(primary) ? primary : null;
   }
   const { standbys } = table;
   for (let left = standbys.length; left > 0; left--) {
@@ -48,5 +42,8 @@ export function chooseTarget(
     if (isUsable(standby)) return standby;
   }
   const fallback = trustedPrimary(loop, table.fallback);
-  return isUsable(fallback) ? fallback : null;
+  if (isUsable(fallback)) return fallback;
+  return readAfter === null && isUsable(table.lastResort)
+    ? table.lastResort
+    : null;
 }

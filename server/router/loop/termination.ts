@@ -44,3 +44,18 @@ export function terminateSession(
     ...error && { detail: error.message },
   });
 }
+
+/** Whether a request of the session has reached its server, and its answer has not come. */
+export function hasUnansweredRequest(
+  { parser, readable }: RouterSession,
+): boolean {
+  return !parser || !readable || readable.frontend.isUnsynced ||
+    readable.frontend.requestCount > parser.readyCount;
+}
+
+/** Tells a client what has become of its statement. */
+export function outcomeHint(session: RouterSession): string {
+  return hasUnansweredRequest(session)
+    ? "The outcome of the running statement is unknown. Connect again."
+    : "No statement was running. Connect again.";
+}

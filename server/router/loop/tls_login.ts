@@ -11,7 +11,7 @@ import {
   rawTextOf,
 } from "../wire/mod.ts";
 import { POLL_EVENT } from "./poller.ts";
-import { HANGUP_ONLY, relayText, startRelay } from "./relay.ts";
+import { relayText, startRelay } from "./relay.ts";
 import {
   handshakeTls,
   openSocketLine,
@@ -20,32 +20,35 @@ import {
   verifierLookup,
 } from "./script_runner.ts";
 import {
+  closeRouterSession,
   type Endpoint,
+  NOTHING_HELD,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
 
-/** Whether the router ends the TLS of a session that begins now. */
-export function mayEndTls({ sockets, table }: RouterLoop): boolean {
-  return table.mayEndTls && sockets.hasCertificates();
+/** Whether the router ends the TLS of a client that has asked for this server name. */
+export function endsTlsFor(
+  { settings }: RouterLoop,
+  serverName: string,
+): boolean {
+  const [label = ""] = serverName.toLowerCase().split(".");
+  return settings.tls === "terminate" &&
+    (label === "" || label !== settings.passthroughName);
 }
 
-/** Makes both handshakes, after the server has agreed to TLS. The client's startup packet comes next. */
-export function beginTls(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): void {
-  function* handshakes(): RouterScript<void> {
-    yield* handshakeTls(loop, session.client, "server");
-    yield* handshakeTls(loop, server, "client");
+/** Makes the handshake that the held bytes begin. The client's startup packet comes next. */
+export function beginTls(loop: RouterLoop, session: RouterSession): void {
+  const hello = session.held;
+  function* accept(): RouterScript<void> {
+    yield* handshakeTls(loop, session.client, hello);
     session.stage = "opening";
-    setPollInterest(loop, server, HANGUP_ONLY);
     setPollInterest(loop, session.client, POLL_EVENT.readable);
   }
+  session.held = NOTHING_HELD;
   session.hasTls = true;
-  runSessionScript(loop, session, "negotiating", handshakes());
+  runSessionScript(loop, session, "negotiating", accept());
 }
 
 /** Starts relaying, after the router has answered the server's request for SCRAM, if that comes. */
@@ -65,6 +68,11 @@ export function logInOverTls(
       yield* client.send(encodeRawMessage(first));
       first = yield* server.receive();
     }
+    if (first.type === "E" && first.body.includes("client certificate")) {
+      const hint =
+        `The router passes a client's certificate on if the host name begins with "${loop.settings.passthroughName}.".`;
+      first = { type: "E", body: `${first.body.slice(0, -1)}H${hint}\0\0` };
+    }
     if (!isScramRequest(first)) forClient = encodeRawMessage(first);
     else if (session.readable) {
       session.readable.credential = yield* relayScram({
@@ -79,10 +87,17 @@ export function logInOverTls(
     relayText(loop, session, client.unread(), false);
     relayText(loop, session, forClient + server.unread(), true);
   }
-  runSessionScript(loop, session, "negotiating", tellFailure(client, logIn()));
+  runSessionScript(
+    loop,
+    session,
+    "negotiating",
+    tellFailure(loop, session, client, logIn()),
+  );
 }
 
 function* tellFailure(
+  loop: RouterLoop,
+  session: RouterSession,
   client: SocketLine,
   login: RouterScript<void>,
 ): RouterScript<void> {
@@ -98,6 +113,8 @@ function* tellFailure(
       }));
     // One try: a client that does not read gets no more time.
     client.send(refusal).next();
-    throw error;
+    if (!(error instanceof ServerRefusal) || !session.parser) throw error;
+    session.parser.loginError = error.body;
+    closeRouterSession(loop, session);
   }
 }

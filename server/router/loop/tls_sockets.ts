@@ -1,5 +1,6 @@
 import { present } from "../../../base/mod.ts";
-import { type RawText, rawTextOf } from "../wire/mod.ts";
+import { isOn } from "../scripts/mod.ts";
+import { ALPN_PROTOCOL, type RawText, rawTextOf } from "../wire/mod.ts";
 import {
   type Libssl,
   openLibssl,
@@ -17,11 +18,11 @@ export interface RouterCertificates {
 
 /** Sockets of which some have TLS. Their `receive` and `send` then carry the clear text. */
 export interface TlsSockets extends Sockets {
-  /** Loads certificates for later connections. It throws if OpenSSL is missing or refuses them. */
-  useCertificates(files: RouterCertificates): void;
+  /** Loads certificates and `ssl_…` parameters for later connections. It throws if OpenSSL is missing or refuses them. */
+  configure(files: RouterCertificates, parameters: TlsParameters): void;
   hasCertificates(): boolean;
-  /** Puts TLS on a socket, with the router in this role. */
-  startTls(fd: number, role: "server" | "client"): void;
+  /** Puts TLS on a socket: as its server, which has read the client's first bytes, or with null as its client. */
+  startTls(fd: number, hello: Uint8Array | null): void;
   /** Continues the handshake, and says what it waits for. It throws if that has failed. */
   handshake(fd: number): "readable" | "writable" | "done";
   /** The hash of the TLS server's certificate for channel binding; null if its algorithm has none (RFC 5929). */
@@ -31,7 +32,10 @@ export interface TlsSockets extends Sockets {
   close(): void;
 }
 
+type TlsParameters = Readonly<Record<string, string>>;
+
 interface TlsState {
+  selectProtocol: Deno.UnsafeCallback<typeof SELECT_PROTOCOL> | null;
   libssl: Libssl | null;
   contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null;
   /** By file descriptor. */
@@ -42,7 +46,6 @@ const MAX_HASH_BYTES = 64;
 
 function createContext({ symbols: ssl }: Libssl): Deno.PointerValue {
   const context = ssl.SSL_CTX_new(ssl.TLS_method());
-  ssl.SSL_CTX_ctrl(context, OPENSSL.controlMinVersion, OPENSSL.tls12, null);
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlMode, OPENSSL.modes, null);
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlCacheMode, 0n, null);
   ssl.SSL_CTX_set_options(context, OPENSSL.options);
@@ -50,19 +53,89 @@ function createContext({ symbols: ssl }: Libssl): Deno.PointerValue {
   return context;
 }
 
+function cString(text: string): Uint8Array<ArrayBuffer> {
+  return new TextEncoder().encode(`${text}\0`);
+}
+
+/** Applies PostgreSQL's parameters, with its defaults. Returns false if OpenSSL refuses one. */
+function applyParameters(
+  { symbols: ssl }: Libssl,
+  context: Deno.PointerValue,
+  {
+    ssl_min_protocol_version: min = "TLSv1.2",
+    ssl_max_protocol_version: max = "",
+    ssl_ciphers: ciphers = "HIGH:MEDIUM:+3DES:!aNULL",
+    ssl_tls13_ciphers: suites = "",
+    ssl_prefer_server_ciphers: prefers = "on",
+    ssl_ecdh_curve: curve,
+    ssl_groups: groups = curve,
+  }: TlsParameters,
+): boolean {
+  const limit = (control: number, name: string): boolean =>
+    ssl.SSL_CTX_ctrl(
+      context,
+      control,
+      OPENSSL.versions.get(name.toLowerCase()) ?? -1n,
+      null,
+    ) === 1n;
+  if (isOn(prefers)) {
+    ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
+  }
+  return limit(OPENSSL.controlMinVersion, min) &&
+    limit(OPENSSL.controlMaxVersion, max) &&
+    ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) === 1 &&
+    (!suites || ssl.SSL_CTX_set_ciphersuites(context, cString(suites)) === 1) &&
+    (!groups ||
+      ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) ===
+        1n);
+}
+
+const SELECT_PROTOCOL = {
+  parameters: ["pointer", "pointer", "pointer", "pointer", "u32", "pointer"],
+  result: "i32",
+} as const;
+
+/** Chooses PostgreSQL's protocol from a client's ALPN list. */
+function selectProtocol(
+  _connection: Deno.PointerValue,
+  chosen: Deno.PointerValue,
+  chosenSize: Deno.PointerValue,
+  offer: Deno.PointerValue,
+  offerSize: number,
+): number {
+  if (!chosen || !chosenSize || !offer) return OPENSSL.alpnRefused;
+  const memory = Deno.UnsafePointerView.getArrayBuffer;
+  const at = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(
+    ALPN_PROTOCOL,
+  );
+  if (at < 0) return OPENSSL.alpnRefused;
+  new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) +
+    BigInt(at);
+  new Uint8Array(memory(chosenSize, 1))[0] = ALPN_PROTOCOL.length;
+  return 0;
+}
+
 /** As a client the router shows no certificate: a rule could take it for that of the session's role. */
-function useCertificates(tls: TlsState, files: RouterCertificates): void {
+function configure(
+  tls: TlsState,
+  files: RouterCertificates,
+  parameters: TlsParameters,
+): void {
   const library = tls.libssl ??= openLibssl();
   const ssl = library.symbols;
-  const path = (text: string): Uint8Array<ArrayBuffer> =>
-    new TextEncoder().encode(`${text}\0`);
   const [server, client] = [createContext(library), createContext(library)];
   ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
-  const isLoaded =
-    ssl.SSL_CTX_use_certificate_chain_file(server, path(files.cert)) === 1 &&
-    ssl.SSL_CTX_use_PrivateKey_file(server, path(files.key), OPENSSL.pem) ===
+  tls.selectProtocol ??= new Deno.UnsafeCallback(
+    SELECT_PROTOCOL,
+    selectProtocol,
+  );
+  ssl.SSL_CTX_set_alpn_select_cb(server, tls.selectProtocol.pointer, null);
+  const isLoaded = applyParameters(library, server, parameters) &&
+    applyParameters(library, client, parameters) &&
+    ssl.SSL_CTX_use_certificate_chain_file(server, cString(files.cert)) === 1 &&
+    ssl.SSL_CTX_use_PrivateKey_file(server, cString(files.key), OPENSSL.pem) ===
       1 &&
-    ssl.SSL_CTX_load_verify_file(client, path(files.ca)) === 1;
+    ssl.SSL_CTX_load_verify_file(client, cString(files.ca)) === 1;
   const unused = isLoaded ? tls.contexts : { server, client };
   if (isLoaded) tls.contexts = { server, client };
   // A connection keeps its context alive.
@@ -136,21 +209,32 @@ function handshake(
  * data waits where epoll does not see it.
  */
 export function withTls(plain: Sockets): TlsSockets {
-  const tls: TlsState = { libssl: null, contexts: null, connections: [] };
+  const tls: TlsState = {
+    selectProtocol: null,
+    libssl: null,
+    contexts: null,
+    connections: [],
+  };
   const { connections } = tls;
   const library = (): Libssl => present(tls.libssl, "OpenSSL");
   return {
     ...plain,
-    useCertificates: (files) => useCertificates(tls, files),
+    configure: (files, parameters) => configure(tls, files, parameters),
     hasCertificates: () => tls.contexts !== null,
-    startTls(fd, role): void {
+    startTls(fd, hello): void {
       const ssl = library().symbols;
+      const role = hello ? "server" : "client";
       const connection = ssl.SSL_new(present(tls.contexts, "a context")[role]);
       if (connection === null) throw new Error(takeOpensslError(library()));
       connections[fd] = connection;
       ssl.SSL_set_fd(connection, fd);
-      if (role === "server") ssl.SSL_set_accept_state(connection);
-      else ssl.SSL_set_connect_state(connection);
+      if (!hello) return ssl.SSL_set_connect_state(connection);
+      ssl.SSL_set_accept_state(connection);
+      const read = ssl.BIO_new(ssl.BIO_s_mem());
+      ssl.BIO_write(read, hello, hello.length);
+      ssl.SSL_set0_rbio(connection, read);
+      handshake(library(), connection);
+      ssl.SSL_set_rfd(connection, fd);
     },
     handshake: (fd) => handshake(library(), present(connections[fd], "TLS")),
     certificateHash: (fd) =>
@@ -178,9 +262,11 @@ export function withTls(plain: Sockets): TlsSockets {
       connections[fd] = null;
     },
     // The library stays loaded: OpenSSL has registered a function for the end of this thread.
-    close: () =>
+    close(): void {
       Object.values(tls.contexts ?? {}).forEach((one) =>
         library().symbols.SSL_CTX_free(one)
-      ),
+      );
+      tls.selectProtocol?.close();
+    },
   };
 }

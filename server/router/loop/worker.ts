@@ -5,7 +5,7 @@
  * @module
  */
 import { resetPriority } from "../../../base/mod.ts";
-import { openLibc } from "./libc.ts";
+import { openLibc, yieldToWakers } from "./libc.ts";
 import { runRouterLoop } from "./loop.ts";
 import type { LoopSettings, ThreadCommand, ThreadEvent } from "./messages.ts";
 import { openSharedState } from "./shared_state.ts";
@@ -62,6 +62,7 @@ async function run(
   // Relaying client traffic needs no priority over PostgreSQL.
   resetPriority();
   const libc = openLibc();
+  yieldToWakers(libc);
   await runRouterLoop(
     libc,
     settings,

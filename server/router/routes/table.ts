@@ -6,23 +6,20 @@ import {
   grantOf,
   type Lsn,
   type MemberId,
+  newestConfig,
 } from "../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
   areRoutersQuiet,
-  hasHeldListeners,
   isAnyRouterHolding,
   isStopPrepared,
   isTargetReady,
   type Observations,
   type PlannedStop,
   plannedStopOf,
+  type UnloggedReport,
 } from "../../../pg/policy/mod.ts";
-import {
-  hbaTextsOf,
-  hbaVersionsOf,
-  type MemberHbaVersions,
-} from "./member_hba.ts";
+import { hbaVersionsOf, type MemberHbaVersions } from "./member_hba.ts";
 
 /** The server that a session is routed to. */
 export interface RoutingTarget {
@@ -50,13 +47,23 @@ export interface RoutingTable {
   /** The limit of concurrent logins through this router. */
   readonly maxLogins: number;
   readonly hbaVersions: MemberHbaVersions;
-  /** Whether no rule and no parameter needs a client's TLS to reach PostgreSQL. */
-  readonly mayEndTls: boolean;
+  /** PostgreSQL's `ssl_…` parameters, which apply to the router's TLS too. */
+  readonly tlsParameters: Readonly<Record<string, string>>;
   /** For the open epoch and the last ones before it, how far their WAL is in the primary's history. */
   readonly forks: Readonly<Record<Epoch, Lsn>>;
+  /** The epochs whose unlogged relations the primary still has, because it has only restarted since (R42). */
+  readonly keptUnlogged: readonly Epoch[];
+  /** What the last primaries had in their unlogged relations when they shut down. */
+  readonly unlogged: readonly UnloggedReport[];
   readonly stop: RoutedStop | null;
-  /** Whether some router holds a session that listens to a channel. */
-  readonly hasHeldListeners: boolean;
+  /** The roles that cancel statements by process ID; `*` for all. */
+  readonly cancellingRoles: readonly string[];
+  /** All servers, to which a cancel request may have to go. */
+  readonly servers: readonly RoutingTarget[];
+  /** The members whose readers should move elsewhere. */
+  readonly drained: readonly MemberId[];
+  /** This node's own standby, if it is offered while there is no leader. */
+  readonly lastResort: RoutingTarget | null;
 }
 
 /** A planned stop, and what the routers do about it. */
@@ -75,10 +82,15 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   readers: [],
   maxLogins: 0,
   hbaVersions: {},
-  mayEndTls: false,
+  tlsParameters: {},
   forks: {},
+  keptUnlogged: [],
+  unlogged: [],
   stop: null,
-  hasHeldListeners: false,
+  cancellingRoles: [],
+  servers: [],
+  drained: [],
+  lastResort: null,
 };
 
 /** The settings that affect routing. */
@@ -89,16 +101,16 @@ export interface RoutingSettings {
   readonly readOnlyFallback: boolean;
   /** How many sessions may be logging in at once; 0 for this router's share. */
   readonly maxLogins: number;
-  /** The pg_hba rules of this node's file. */
-  readonly fileHba: string;
+  /** The member whose standby takes readers even if it does not stream; null for none. */
+  readonly lastResort: MemberId | null;
   /** How long the planned stop has been prepared. */
   readonly preparedMs: number;
 }
 
 /** A session that is held for longer than this many epochs does not move. */
 const MAX_FORKS = 8;
-/** Only PostgreSQL can check a client's certificate. A rule in another file may ask for one. */
-const NEEDS_CERTIFICATE = /\scert\b|clientcert|^\s*include/m;
+/** The parameter in which the routers record the roles that cancel by process ID. */
+export const CANCELLING_ROLES = "pgraft.cancelling_roles";
 /** PostgreSQL's default. */
 const DEFAULT_MAX_CONNECTIONS = 100;
 /** With fewer slots, one unresponsive client would block others. */
@@ -126,13 +138,27 @@ export function computeRoutingTable(
   const epoch = phase.kind === "open" ? phase.epoch : 0;
   const maxLogins = rules.maxLogins > 0 ? rules.maxLogins : loginShareOf(state);
   const hbaVersions = hbaVersionsOf(state, seen);
+  const parameters = newestConfig(state)?.parameters ?? {};
+  const own = members.get(rules.lastResort ?? 0);
+  const ownReport = seen.get(rules.lastResort ?? 0)?.report;
+  const isReadable = ownReport?.role === "standby" && !ownReport.isClosed;
   const always = {
     readers,
     maxLogins,
     hbaVersions,
-    mayEndTls: mayEndTls(state, hbaVersions, rules.fileHba),
+    tlsParameters: Object.fromEntries(
+      Object.entries(parameters).filter(([name]) => name.startsWith("ssl_")),
+    ),
     stop: routedStopOf(state, seen, rules.preparedMs),
-    hasHeldListeners: hasHeldListeners(seen),
+    cancellingRoles:
+      parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [],
+    servers: [...members.values()].map((one) =>
+      targetOf(one, one.id === winner ? epoch : 0)
+    ),
+    lastResort:
+      own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own)
+        ? targetOf(own, 0)
+        : null,
   };
   const member = members.get(winner);
   if (epoch === 0 || !member) {
@@ -151,9 +177,19 @@ export function computeRoutingTable(
     return about?.agent === "alive" && about.report !== null &&
       mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
   });
+  const forks = branchesOf(state, epoch, MAX_FORKS);
   return {
     ...always,
-    forks: Object.fromEntries(branchesOf(state, epoch, MAX_FORKS)),
+    forks: Object.fromEntries(forks),
+    keptUnlogged: [...forks.keys()].filter((one) =>
+      grantOf(state, one)?.timeline === grant?.timeline
+    ),
+    unlogged: [...seen.values()].flatMap(({ report }) =>
+      report?.unlogged ?? []
+    ),
+    drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) =>
+      id
+    ),
     epoch,
     primary,
     why: primary
@@ -171,29 +207,13 @@ function routedStopOf(
   seen: Observations,
   preparedMs: number,
 ): RoutedStop | null {
-  const stop = plannedStopOf(state);
+  const stop = plannedStopOf(state, seen);
   if (stop === null) return null;
   const isPrepared = isStopPrepared(state, seen);
   const mayHold = isPrepared &&
     (isAnyRouterHolding(seen, stop) ||
       areRoutersQuiet(seen, stop) && isTargetReady(state, seen, preparedMs));
   return { ...stop, isPrepared, mayHold };
-}
-
-/** The router would not apply a user's choice of TLS versions and ciphers. */
-function mayEndTls(
-  state: ClusterState,
-  versions: MemberHbaVersions,
-  fileHba: string,
-): boolean {
-  const usesFile = Object.values(versions).flat().includes(0);
-  const texts = [
-    ...hbaTextsOf(state, versions).values(),
-    usesFile ? fileHba : "",
-  ];
-  const parameters = Object.keys(state.configs.at(-1)?.parameters ?? {});
-  return !texts.some((text) => NEEDS_CERTIFICATE.test(text)) &&
-    !parameters.some((name) => name.startsWith("ssl_"));
 }
 
 /**
@@ -233,10 +253,25 @@ function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
 }
 
 function mayRead(
-  { role, state, following, replayLsn, isClosed }: AgentReport,
+  { role, state, following, replayLsn, isClosed, serverStop }: AgentReport,
   epoch: Epoch,
   leastLsn: number,
 ): boolean {
   return role === "standby" && state === "streaming" && !isClosed &&
+    !serverStop &&
     following?.epoch === epoch && following.streaming && replayLsn >= leastLsn;
+}
+
+/** A role's name as {@linkcode CANCELLING_ROLES} lists it. */
+export function listedRoleName(role: string): string {
+  return encodeURIComponent(role.toWellFormed()).replaceAll("*", "%2A");
+}
+
+/** Whether a role is known to cancel statements by process ID. */
+export function isCancellingRole(
+  { cancellingRoles }: RoutingTable,
+  role: string,
+): boolean {
+  return cancellingRoles.includes("*") ||
+    cancellingRoles.includes(listedRoleName(role));
 }

@@ -20,7 +20,7 @@ const RULES: RoutingSettings = {
   maxLagBytes: 100,
   readOnlyFallback: true,
   maxLogins: 0,
-  fileHba: "",
+  lastResort: null,
   preparedMs: 0,
 };
 const GRANT = { winner: 1, epoch: 4 };

@@ -1,8 +1,10 @@
-import { rawIntegerAt, type RawText } from "../wire/mod.ts";
+import { createHash } from "node:crypto";
+import { bytesOfRawText, rawIntegerAt, type RawText } from "../wire/mod.ts";
 import type { RouterScript } from "./line.ts";
 import {
   AUTHENTICATION_CODE,
   parseClientFirst,
+  recoverScramKeys,
   SCRAM,
   type ScramProof,
   scramProofOf,
@@ -20,8 +22,30 @@ export type SessionCredential =
   /** Such as GSSAPI or OAuth. */
   | { readonly kind: "other" };
 
-/** Finds the stored password of the session's role, if it has this SCRAM salt; the salt is empty for MD5. */
-export type FindVerifier = (salt: string) => RouterScript<string | null>;
+/** A client's answer to a challenge, which only somebody who knows the password can give. */
+export type PasswordProof = Extract<
+  SessionCredential,
+  { kind: "md5" | "scram" }
+>;
+
+/** Finds the stored password of the session's role, if the proof is one of that password. */
+export type FindVerifier = (
+  proof: PasswordProof,
+) => RouterScript<string | null>;
+
+/** What a client answers to a challenge for an MD5 password. */
+export function md5Response(verifier: string, salt: RawText): RawText {
+  const salted = bytesOfRawText(verifier.slice("md5".length) + salt);
+  return `md5${createHash("md5").update(salted).digest("hex")}\0`;
+}
+
+/** Whether a proof shows the password of which a verifier was made. */
+export function isProofOf(proof: PasswordProof, verifier: string): boolean {
+  return proof.kind === "scram"
+    ? recoverScramKeys(proof, verifier) !== null
+    : verifier.startsWith("md5") &&
+      md5Response(verifier, proof.salt) === proof.message;
+}
 
 const NONE: SessionCredential = { kind: "none" };
 const OTHER: SessionCredential = { kind: "other" };

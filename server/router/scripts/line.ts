@@ -75,6 +75,8 @@ export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage({
 export interface ServerAnswer {
   /** A null value is an empty text. */
   readonly rows: readonly (readonly RawText[])[];
+  /** How many statements were described. */
+  readonly descriptions: number;
   readonly error: ServerRefusal | null;
 }
 
@@ -85,10 +87,11 @@ export function* receiveAnswer(
 ): RouterScript<ServerAnswer> {
   const rows: RawText[][] = [];
   let error: ServerRefusal | null = null;
-  for (;;) {
+  for (let descriptions = 0;;) {
     const message = yield* server.receive();
     const { type, body } = message;
-    if (type === "Z") return { rows, error };
+    if (type === "Z") return { rows, descriptions, error };
+    if (type === "T" || type === "n") descriptions += 1;
     if (type === "D") rows.push(valuesOf(body));
     if (type === "E") error = new ServerRefusal(body);
     if (type === "A" || type === "S") onOther(message);

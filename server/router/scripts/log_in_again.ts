@@ -1,12 +1,14 @@
-import { createHash } from "node:crypto";
 import {
-  bytesOfRawText,
   encodeRawMessage,
   rawIntegerAt,
   type RawMessage,
   type RawText,
 } from "../wire/mod.ts";
-import type { FindVerifier, SessionCredential } from "./credential.ts";
+import {
+  type FindVerifier,
+  md5Response,
+  type SessionCredential,
+} from "./credential.ts";
 import { type RouterScript, type ScriptLine, ServerRefusal } from "./line.ts";
 import { MoveRefusal } from "./obstacles.ts";
 import {
@@ -14,7 +16,6 @@ import {
   beginScramLogin,
   finishScramLogin,
   recoverScramKeys,
-  scramAttribute,
 } from "./scram.ts";
 
 /** What {@linkcode logInAgain} needs. */
@@ -63,17 +64,16 @@ function* authenticate(
     return yield* sendPassword(server, credential.message);
   }
   if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
-    const verifier = (yield* findVerifier("")) ?? "";
+    const verifier = yield* findVerifier(credential);
     // The client has proved only the password that the role had then.
-    if (md5Response(verifier, credential.salt) !== credential.message) {
+    if (verifier === null) {
       throw new MoveRefusal("the role's password has changed");
     }
     return yield* sendPassword(server, md5Response(verifier, request.slice(4)));
   }
   if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
     const challenge = yield* beginScramLogin(server, request, serverHash);
-    const salt = scramAttribute(challenge.serverFirst, "s");
-    const keys = recoverScramKeys(credential, yield* findVerifier(salt));
+    const keys = recoverScramKeys(credential, yield* findVerifier(credential));
     yield* finishScramLogin(server, challenge, keys);
     return;
   }
@@ -84,9 +84,4 @@ function* authenticate(
 
 function sendPassword(server: ScriptLine, body: RawText): RouterScript<void> {
   return server.send(encodeRawMessage({ type: "p", body }));
-}
-
-function md5Response(verifier: string, salt: RawText): RawText {
-  const salted = bytesOfRawText(verifier.slice("md5".length) + salt);
-  return `md5${createHash("md5").update(salted).digest("hex")}\0`;
 }

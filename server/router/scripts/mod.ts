@@ -5,9 +5,11 @@
  * @module
  */
 export * from "./credential.ts";
+export * from "./database_facts.ts";
 export * from "./inspect_session.ts";
 export * from "./line.ts";
 export * from "./log_in_again.ts";
 export * from "./obstacles.ts";
 export * from "./rebuild_session.ts";
 export * from "./scram_relay.ts";
+export * from "./session_settings.ts";

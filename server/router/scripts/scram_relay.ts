@@ -94,7 +94,7 @@ export function* relayScram(
     throw new Error("the client has changed the SCRAM nonce");
   }
   const proof = scramProofOf(first.bare, serverFirst, final);
-  const found = recoverScramKeys(proof, yield* findVerifier(salt));
+  const found = recoverScramKeys(proof, yield* findVerifier(proof));
   const keys = yield* finishScramLogin(server, challenge, found);
   const serverFinal = serverFinalOf(keys, proof.authMessage);
   yield* client.send(

@@ -9,11 +9,21 @@ const ERROR = "E".charCodeAt(0);
 const IDLE = "I".charCodeAt(0);
 const KEY_DATA = "K".charCodeAt(0);
 const NOTICE = "N".charCodeAt(0);
+const PARAMETER = "S".charCodeAt(0);
 const READY = "Z".charCodeAt(0);
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
 const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
+/** The parameters by which a constant in a statement is read when that is prepared. */
+const CONSTANT_STYLES: readonly string[] = [
+  "DateStyle",
+  "IntervalStyle",
+  "TimeZone",
+  "standard_conforming_strings",
+];
+/** A server reports about fifteen. */
+const MAX_PARAMETERS = 100;
 /** No method that the router can repeat needs more messages. */
 export const MAX_LOGIN_MESSAGES = 4;
 
@@ -36,6 +46,14 @@ export interface BackendParser extends MessageFraming {
   copyCount: number;
   /** The bodies of the authentication requests; null after the login. */
   challenges: RawText[] | null;
+  /** The body of the error that has ended the login; empty for none. */
+  loginError: RawText;
+  /** The values of the parameters that the client was told. */
+  readonly parameters: Map<RawText, RawText>;
+  /** Set when a parameter changes by which constants are read. The caller clears it. */
+  hasNewStyle: boolean;
+  /** If not null, it collects the offsets of the errors that are wholly in a buffer. The caller empties it. */
+  errors: number[] | null;
 }
 
 /**
@@ -60,6 +78,10 @@ export function createBackendParser(): BackendParser {
     isCopying: false,
     copyCount: 0,
     challenges: [],
+    loginError: "",
+    parameters: new Map(),
+    hasNewStyle: false,
+    errors: null,
   };
 }
 
@@ -80,7 +102,8 @@ export function parseBackendMessages(
   let start = 0;
   for (let at = 0; at < size && !self.isLost;) {
     if (self.left === 0) {
-      if (self.headerSize === 0) start = at;
+      const isNew = self.headerSize === 0;
+      if (isNew) start = at;
       at = readMessageHeader(self, bytes, at, size);
       if (self.headerSize > 0) break;
       // Copying each of a flood of notices would hold up the thread's other sessions.
@@ -90,6 +113,9 @@ export function parseBackendMessages(
         self.left = 0;
         if (isCancelledWaitNotice(bytes, from, at)) return start;
         continue;
+      }
+      if (self.type === ERROR && isNew && self.left <= size - at) {
+        self.errors?.push(start);
       }
       begin(self);
     }
@@ -113,7 +139,9 @@ function begin(self: BackendParser): void {
     self.isCopying = false;
     if (type === COMPLETE) self.copyCount += 1;
   }
-  const isKept = type === NOTICE || (type === KEY_DATA && self.pid === 0) ||
+  const isKept = type === NOTICE || type === PARAMETER ||
+    (type === KEY_DATA && self.pid === 0) ||
+    (type === ERROR && self.readyCount === 0) ||
     (type === AUTHENTICATION && self.challenges !== null &&
       self.challenges.length <= MAX_LOGIN_MESSAGES);
   self.kept = isKept
@@ -136,11 +164,22 @@ function end(self: BackendParser): boolean {
   if (kept === null) return true;
   if (type === NOTICE) return !isCancelledWaitNotice(kept, 0, kept.length);
   if (type === AUTHENTICATION) self.challenges?.push(rawTextOf(kept));
+  else if (type === ERROR) self.loginError = rawTextOf(kept);
+  else if (type === PARAMETER) noteParameter(self, rawTextOf(kept));
   else if (kept.length >= 4) {
     self.pid = new DataView(kept.buffer).getInt32(0);
     self.key = formatCancelKey(kept.subarray(4));
   }
   return true;
+}
+
+function noteParameter(self: BackendParser, body: RawText): void {
+  const [name = "", value = ""] = body.split("\0", 2);
+  const known = self.parameters.get(name);
+  if (known === undefined && self.parameters.size >= MAX_PARAMETERS) return;
+  self.hasNewStyle ||= known !== undefined && known !== value &&
+    CONSTANT_STYLES.includes(name);
+  self.parameters.set(name, value);
 }
 
 /** Reads only as much as would be buffered, so that the result does not depend on how the bytes arrive. */

@@ -4,13 +4,17 @@ import {
   type MessageFraming,
   readMessageHeader,
 } from "./framing.ts";
-import { type RawText, rawTextOf } from "./raw_text.ts";
+import { rawIntegerAt, type RawText, rawTextOf } from "./raw_text.ts";
+import { mayChangeHiddenState, noteUnsplitSql } from "./hidden_state.ts";
 import {
-  mayChangeHiddenState,
-  noteStatement,
+  createStatementNotes,
+  noteBind,
+  noteWholeStatement,
+  setsStyle,
   type StatementNotes,
 } from "./statement_notes.ts";
 
+const BIND = "B".charCodeAt(0);
 const COPY_DATA = "d".charCodeAt(0);
 const COPY_DONE = "c".charCodeAt(0);
 const COPY_FAIL = "f".charCodeAt(0);
@@ -22,10 +26,14 @@ const PASSWORD = "p".charCodeAt(0);
 const QUERY = "Q".charCodeAt(0);
 const SYNC = "S".charCodeAt(0);
 
-/** A longer unnamed statement is not kept, and its session can't move until the next one. */
+/** The functions `set_config` and `setseed`, which a FunctionCall names by these numbers. */
+const STATEFUL_FUNCTIONS: readonly number[] = [2078, 1599];
+/** A longer unnamed statement is not kept, and its session can't move until it has been executed. */
 const MAX_UNNAMED_BYTES = 32 * 1024;
 const MAX_RESPONSE_BYTES = 2048;
-/** A statement that arrives in pieces is searched with this much overlap. */
+/** A longer statement is searched piece by piece, and its strings count as code. */
+const MAX_SPLIT_BYTES = 64 * 1024;
+/** Such pieces overlap by this much. */
 const OVERLAP_CHARS = 512;
 
 /** The state of the parser for client messages in a session that the router can read. */
@@ -46,7 +54,12 @@ export interface FrontendParser extends MessageFraming {
   unnamedSize: number;
   /** Whether the current message is that Parse. */
   isInUnnamed: boolean;
-  /** The end of the previous piece of the current statement. */
+  /** Whether the client has prepared a statement that it may use again. */
+  hasPrepared: boolean;
+  /** How many statements the current request has prepared, besides those that set a style. */
+  preparedInRequest: number;
+  hasStyleInRequest: boolean;
+  /** The earlier pieces of the current statement, or their end. */
   overlap: RawText;
   /** What the statements have said of state that PostgreSQL does not list; null for nothing. */
   notes: StatementNotes | null;
@@ -70,6 +83,9 @@ export function createFrontendParser(): FrontendParser {
     unnamed: null,
     unnamedSize: 0,
     isInUnnamed: false,
+    hasPrepared: false,
+    preparedInRequest: 0,
+    hasStyleInRequest: false,
     overlap: "",
     notes: null,
     responses: [],
@@ -104,6 +120,11 @@ function countMessage(self: FrontendParser): void {
       if (self.type === QUERY) self.unnamedSize = 0;
       return;
     case SYNC:
+      if (self.notes && self.hasStyleInRequest && self.preparedInRequest > 0) {
+        self.notes.hasHiddenStyle = true;
+      }
+      self.hasStyleInRequest = false;
+      self.preparedInRequest = 0;
       self.requestCount += 1;
       self.lateSyncs += 1;
       self.isUnsynced = false;
@@ -118,8 +139,10 @@ function countMessage(self: FrontendParser): void {
     case PASSWORD:
       return;
     default:
-      if (self.type === EXECUTE) self.lateSyncs = 0;
       self.isUnsynced = true;
+      if (self.type !== EXECUTE) return;
+      self.lateSyncs = 0;
+      if (self.unnamedSize > MAX_UNNAMED_BYTES) self.unnamedSize = 0;
   }
 }
 
@@ -138,13 +161,53 @@ function readPiece(
       length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to),
     );
   }
-  if (type !== QUERY && type !== PARSE) return;
   if (type === PARSE) keepUnnamed(self, bytes, from, to);
-  const isLast = to - from === left;
-  if (offset === 0 && isLast && !mayChangeHiddenState(bytes, from, to)) return;
+  if (type === QUERY || type === PARSE) readStatement(self, bytes, from, to);
+  if (offset > 0) return;
+  if (type === BIND && self.notes !== null && self.notes.bound.size > 0) {
+    noteBind(self.notes, rawTextOf(bytes, from, to));
+  }
+  if (type !== FUNCTION_CALL) return;
+  const called = rawTextOf(bytes, from, Math.min(to, from + 4));
+  if (
+    called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called, 0))
+  ) {
+    (self.notes ??= createStatementNotes()).command = "a fast-path call";
+  }
+}
+
+function readStatement(
+  self: FrontendParser,
+  bytes: Uint8Array,
+  from: number,
+  to: number,
+): void {
+  const isLast = to - from === self.left;
+  const isShort = self.length <= MAX_SPLIT_BYTES;
+  const isOnePiece = to - from === self.length - 4;
+  if (self.type === PARSE && self.isInUnnamed) self.notes?.bound.delete("");
+  if (isOnePiece && !mayChangeHiddenState(bytes, from, to)) return;
   const text = self.overlap + rawTextOf(bytes, from, to);
-  self.notes = noteStatement(self.notes, text, offset === self.overlap.length);
-  self.overlap = isLast ? "" : text.slice(-OVERLAP_CHARS);
+  self.overlap = isLast ? "" : isShort ? text : text.slice(-OVERLAP_CHARS);
+  if (isShort && !isLast) return;
+  const notes = self.notes ??= createStatementNotes();
+  if (!isShort) {
+    noteUnsplitSql(notes, text);
+    self.hasPrepared ||= /\bprepare\b/i.test(text);
+    return;
+  }
+  const [first = "", second = ""] = text.split("\0", 2);
+  const code = self.type === PARSE
+    ? noteWholeStatement(notes, first, second)
+    : noteWholeStatement(notes, null, first);
+  const isPrepare = /\bprepare\b/.test(code);
+  self.hasPrepared ||= isPrepare;
+  if (self.type === QUERY) {
+    notes.hasHiddenStyle ||= isPrepare && setsStyle(code);
+  } else if (setsStyle(code)) {
+    self.hasStyleInRequest = true;
+    if (!self.isInUnnamed) self.preparedInRequest -= 1;
+  } else if (isPrepare) self.preparedInRequest += 1;
 }
 
 function keepUnnamed(
@@ -154,7 +217,11 @@ function keepUnnamed(
   to: number,
 ): void {
   const size = self.length - 4;
-  if (self.left === size) self.isInUnnamed = bytes[from] === 0;
+  if (self.left === size) {
+    self.isInUnnamed = bytes[from] === 0;
+    if (!self.isInUnnamed) self.preparedInRequest += 1;
+  }
+  self.hasPrepared ||= !self.isInUnnamed;
   if (!self.isInUnnamed) return;
   self.unnamedSize = size;
   if (size > MAX_UNNAMED_BYTES) return;

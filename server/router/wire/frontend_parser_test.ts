@@ -8,7 +8,7 @@ import {
   parseFrontendMessages,
   unnamedStatementOf,
 } from "./frontend_parser.ts";
-import { bytesOfRawText, encodeRawMessage } from "./raw_text.ts";
+import { bytesOfRawText, encodeRawMessage, rawInteger } from "./raw_text.ts";
 
 const PIECE_SIZES = [1, 7, 100_000];
 
@@ -98,40 +98,127 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
     unnamedStatementOf(parsed(1000, ["P", "\0".repeat(40_000)])),
     null,
   );
+  assertEquals(
+    unnamedStatementOf(parsed(1000, ["P", "\0".repeat(40_000)], ["E", "\0"])),
+    "",
+  );
 });
 
+/** What the notes say, in the words of the table below. */
+function summaryOf({ notes }: FrontendParser): string {
+  return [
+    ...notes?.settings ?? [],
+    notes?.hasComputedName && "computed",
+    notes?.command,
+    notes?.readsSequence && "reads sequence",
+    notes?.cancelsByPid && "cancels",
+  ].filter(Boolean).join(", ");
+}
+
 for (
-  const [statement, settings, obstacle] of [
-    ["update t set a = b.c from b", [], null],
-    ["select payload, interval '1 day'", [], null],
-    ["set work_mem = '4.5MB'", [], null],
-    ["set local app.tenant = 1", [], null],
-    ["select set_config($1, $2, true)", [], null],
-    ["SET App.Tenant TO 1", ["app.tenant"], null],
-    ["set -- why\napp.tenant /* so */ = 1", ["app.tenant"], null],
-    ['set /* why */ session "app.tenant" = 1', ["app.tenant"], null],
-    ["select set_config('a.b', $1, false), set_config('c.d', '', false)", [
-      "a.b",
-      "c.d",
-    ], null],
-    ["select pg_catalog.set_config($1, $2, false)", [], "unlisted_setting"],
-    ["select CurrVal('s')", [], "sequence_value"],
-    ["select 1; load 'auto_explain'", [], "library"],
-  ] as const
+  const [statement, expected] of [
+    ["update t set a = b.c from b", ""],
+    ["select payload, interval '1 day'", ""],
+    ["set work_mem = '4.5MB'", ""],
+    ["select set_config($1, $2, true)", ""],
+    [
+      "select 'setseed(1); load ''x'' ', $q$ set_config(a, b, false) $q$ -- dblink_connect(",
+      "",
+    ],
+    ["select pg_terminate_backend(pid) from pg_stat_activity", ""],
+    [
+      "do $$ begin execute 'update t' || ' set ' || c; execute format('set local %I = 1', n); end $$",
+      "",
+    ],
+    ["set local app.tenant = 1", "app.tenant"],
+    ["SET App.Tenant TO 1", "app.tenant"],
+    ["set -- why\napp.tenant /* so */ = 1", "app.tenant"],
+    ['set /* why /* so */ */ session "app"."tenant" = 1', "app.tenant"],
+    [
+      "select set_config('a.b', $1, false), set_config('c.d', '', false)",
+      "a.b, c.d",
+    ],
+    ["select pg_catalog.set_config($1, $2, false)", "computed"],
+    ["select set_config /**/ ('ctx.' || k, f(v, true), false)", "computed"],
+    ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
+    ["do 'begin execute ''select set_config(n, v, false)''; end'", "computed"],
+    ["select 'a\\', 'b', set_config(n, v, false) --'", "computed"],
+    ["select 'a\\'', set_config(n, v, false) --'", "computed"],
+    ["do $$ begin perform CurrVal('s'); end $$", "reads sequence"],
+    ["select 1; /* x */ load 'auto_explain'", "LOAD"],
+    ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
+    [
+      "do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$",
+      "computed",
+    ],
+    [
+      "do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$",
+      "computed",
+    ],
+    ["do $$ begin execute E'SET\\nctx.' || k; end $$", "computed"],
+    [
+      "do $$ begin execute replace('set a.K = 1', 'K', k); end $$",
+      "a.k, computed",
+    ],
+    ["do E'begin s\\145t a.b = 1; end'", "a.b"],
+    ["do 'begin s'\n'et a.b = 1; end'", "a.b"],
+    ["select U&\"set\\005fconfig\"('a.b', '1', false)", "a.b"],
+    ["select U&\"set!005fconfig\" uescape '!' (n, v, false)", "computed"],
+    [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
+    ["set seed = 0.5", "SET seed"],
+    ["select pg_cancel_backend(17)", "cancels"],
+    ...[
+      "setseed",
+      "dblink_connect",
+      "pg_replication_origin_session_setup",
+      "pg_backup_start",
+      "set_session_auth",
+      "isn_weak",
+    ].map((name) => [`select ${name}(x)`, `${name}()`]),
+  ]
 ) {
-  Deno.test(`the router notes ${[...settings, obstacle ?? "no obstacle"]} for: ${statement}`, () => {
-    const { notes } = parsed(100_000, ["Q", `${statement}\0`]);
-    assertEquals([[...notes?.settings ?? []], notes?.obstacle ?? null], [[
-      ...settings,
-    ], obstacle]);
+  Deno.test(`the router notes ${expected || "nothing"} for: ${statement}`, () => {
+    for (const size of PIECE_SIZES) {
+      assertEquals(summaryOf(parsed(size, ["Q", `${statement}\0`])), expected);
+    }
   });
 }
 
-Deno.test("a custom setting is noted also where a long statement is cut within its name", () => {
-  const statement = `select '${"x".repeat(985)}'; set app.tenant = 1\0`;
-  assertEquals([...parsed(1010, ["Q", statement]).notes?.settings ?? []], [
-    "app.tenant",
+Deno.test("the parameters of set_config are read when its statement is bound", () => {
+  const parse = ["P", "s\0select set_config($1, $2, $3)\0\0\0"] as const;
+  const bound = (...values: string[]): string => {
+    const encoded = values.map((one) => rawInteger(one.length, 4) + one);
+    return summaryOf(
+      parsed(1000, parse, [
+        "B",
+        `\0s\0\0\0${rawInteger(values.length, 2)}${encoded.join("")}\0\0`,
+      ]),
+    );
+  };
+  assertEquals([bound("a.b", "x", "true"), bound("a.b", "x", "f"), bound()], [
+    "",
+    "a.b",
+    "computed",
   ]);
+});
+
+Deno.test("a style that is set in the request that prepares a statement is noted", () => {
+  const style = ["P", "a\0set time zone 'UTC'\0\0\0"] as const;
+  const other = ["P", "b\0select 1\0\0\0"] as const;
+  const sync = ["S", ""] as const;
+  assertEquals(parsed(1000, style, other, sync).notes?.hasHiddenStyle, true);
+  assertEquals(
+    parsed(1000, style, sync, other, sync).notes?.hasHiddenStyle,
+    false,
+  );
+});
+
+Deno.test("a custom setting is noted also where a long statement is cut within its name", () => {
+  const statement = `select '${"x".repeat(70_675)}'; set app.tenant = 1\0`;
+  assertEquals(
+    parsed(1010, ["Q", statement]).notes?.settings.has("app.tenant"),
+    true,
+  );
 });
 
 Deno.test("only a statement sets pgraft.read_after, and no string or comment", () => {
@@ -142,6 +229,8 @@ Deno.test("only a statement sets pgraft.read_after, and no string or comment", (
       [`/* app */ -- why\n${set}`, "latest"],
       [`set timezone = 'Asia/Tokyo'; ${set};`, "latest"],
       ["reset pgraft.read_after", "default"],
+      ["RESET ALL", "default"],
+      ["discard all", "default"],
       ["select 'a; set pgraft.read_after = off '", null],
       [`select $$; ${set}$$`, null],
       [`select /* /* */; ${set} */ 1`, null],

@@ -25,6 +25,11 @@ export function bytesOfRawText(text: RawText): Uint8Array {
   return Buffer.from(text, "latin1");
 }
 
+/** Decodes a text for people, on the assumption that it is UTF-8. */
+export function decodeRawText(text: RawText): string {
+  return Buffer.from(text, "latin1").toString();
+}
+
 /** Encodes a big-endian integer. */
 export function rawInteger(value: number, size: 2 | 4): RawText {
   const bytes = [

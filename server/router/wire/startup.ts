@@ -4,14 +4,15 @@ import {
   SSL_REQUEST,
 } from "../../../pg/protocol/mod.ts";
 import { READ_AFTER_SETTING } from "./statement_notes.ts";
+import { rawInteger, type RawText } from "./raw_text.ts";
 
 /** The kind of a client's first packet. */
 export type FirstPacket =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
   /** An SSLRequest or GSSENCRequest. The client waits for a one-byte response. */
-  | { readonly kind: "encryption" }
-  /** A direct TLS handshake. The router can read nothing of the session. */
+  | { readonly kind: "encryption"; readonly isTls: boolean }
+  /** The start of a TLS handshake. */
   | { readonly kind: "tls" }
   /** An unencrypted StartupMessage. */
   | { readonly kind: "session" }
@@ -49,7 +50,7 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
     case SSL_REQUEST:
     case GSS_REQUEST:
       return size === 8
-        ? { kind: "encryption" }
+        ? { kind: "encryption", isTls: code === SSL_REQUEST }
         : bad("invalid request length");
     case CANCEL_REQUEST:
       if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) {
@@ -135,6 +136,16 @@ function textOf(
 ): string {
   const bytes = packet.subarray(start, end - 1);
   return DECODER.decode(bytes.subarray(0, maxBytes));
+}
+
+/** Adds a parameter to a startup packet. It overrides an earlier one, and `options`. */
+export function withStartupParameter(
+  packet: RawText,
+  name: string,
+  value: string,
+): RawText {
+  const body = `${packet.slice(4, -1)}${name}\0${value}\0\0`;
+  return rawInteger(body.length + 4, 4) + body;
 }
 
 /** Formats a cancel key as a string for comparison. */

@@ -1,123 +1,113 @@
-import type { RawText } from "./raw_text.ts";
+import {
+  type BoundSetConfig,
+  createHiddenState,
+  type HiddenState,
+  noteSettingName,
+  noteStatement,
+} from "./hidden_state.ts";
+import { rawIntegerAt, type RawText } from "./raw_text.ts";
+import { splitSql, splitStatements } from "./sql_text.ts";
 
 /** The setting by which a session asks to see earlier commits on a standby. */
 export const READ_AFTER_SETTING = "pgraft.read_after";
 
-/** State that a session's statements may have set up, and that PostgreSQL does not list. */
-export interface StatementNotes {
-  /** The names of custom settings, in lower case. */
-  readonly settings: Set<string>;
-  /** State that can be neither read nor rebuilt; null for none. */
-  obstacle: "unlisted_setting" | "sequence_value" | "library" | null;
+/** What a session's statements have said of state that PostgreSQL does not list. */
+export interface StatementNotes extends HiddenState {
+  /** By the name of a prepared statement, its calls of `set_config` that depend on its parameters. */
+  readonly bound: Map<RawText, readonly BoundSetConfig[]>;
   /** The value that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes it. */
   readAfter: string | null;
+  /** Whether a prepared statement may have been read in a style that the server has not reported. */
+  hasHiddenStyle: boolean;
 }
 
-/** With more names, a session counts as having an unknown setting. */
-const MAX_SETTINGS = 64;
-
-const NAME = String.raw`[\w$\x80-\xff]{1,63}`;
-const COMMENT = String.raw`/\*[^*]{0,200}\*/|--[^\n]{0,200}\n`;
-const SPACE = String.raw`(?:\s|${COMMENT}){1,40}`;
-const SET = new RegExp(
-  String
-    .raw`\bset${SPACE}(?:session${SPACE})?("?${NAME}(?:"?\."?${NAME}){1,8}"?)(?:${SPACE})?(?:=|to\b)`,
-  "gi",
-);
-const SET_CONFIG = new RegExp(
-  String
-    .raw`\bset_config"?\s{0,40}\(\s{0,40}(?:'([\w$.\x80-\xff]{1,200})'(?:::\w+)?\s{0,40},|([^()]{0,400},\s{0,40}true\s{0,40}\)))?`,
-  "gi",
-);
-const SEQUENCE_VALUE = /\b(?:curr|last)val"?\s{0,40}\(/i;
-const LIBRARY = /(?:^|[;\0])\s{0,40}load\s{1,40}'|\bdblink_connect/i;
+const MAX_BOUND_STATEMENTS = 64;
 const READ_AFTER =
-  /(?:^|[;\0])\s{0,40}(?:set\s+(?:session\s+)?pgraft\.read_after\s*(?:=|to\b)\s*'?([^\s';\0]{0,40})|reset\s+pgraft\.read_after)(?=[\s';\0])/gi;
-/** A comment, a string in which no statement can hide, or a character that begins neither. */
-const PLAIN_TOKEN = new RegExp(
-  String.raw`(${COMMENT})|'[\w ,./:-]{0,200}'|(?!/\*|--)[^'"$]`,
-  "gy",
-);
-/** How far into a message {@linkcode READ_AFTER} is looked for. */
-const MAX_PLAIN_CHARS = 1000;
+  /^\s*(?:set\s+(?:session\s+)?pgraft\s*\.\s*read_after\s*(?:=|to\b)\s*([^\s]*)|reset\s+pgraft\s*\.\s*read_after|(?:reset|discard)\s+all)\s*$/;
+/** They change how a statement is read, and PostgreSQL does not tell the client of a change. */
+const UNREPORTED_STYLE =
+  /\b(?:timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary)\b/;
+const STYLE =
+  /\b(?:(?:re)?set\s+(?:(?:session|local)\s+)?|set_config\s*\(\s*')(?:datestyle|intervalstyle|time\s*zone|standard_conforming_strings)\b/;
 
-/** Four characters in lower case, as one number. */
-function windowOf(word: string): number {
-  return [...word].reduce((sum, one) => sum << 8 | one.charCodeAt(0) | 32, 0);
+/** Whether code sets a style of dates or strings. The server reports only what is left of that at the end of a request. */
+export function setsStyle(code: string): boolean {
+  return STYLE.test(code);
 }
 
-const SET_WORD = windowOf("set");
-const DOT = ".".charCodeAt(0);
-const [SET_CONFIG_START, CURRVAL_END, LASTVAL_END, LOAD, DBLINK_END] = [
-  "set_",
-  "rval",
-  "tval",
-  "load",
-  "link",
-].map(windowOf);
-
-/** Whether {@linkcode noteStatement} could find anything. Every statement passes here, so it builds no string. */
-export function mayChangeHiddenState(
-  bytes: Uint8Array,
-  from: number,
-  to: number,
-): boolean {
-  let hasSet = false;
-  let window = 0;
-  for (let at = from; at < to; at++) {
-    const byte = bytes[at] ?? 0;
-    window = window << 8 | byte | 32;
-    hasSet ||= (window & 0xffffff) === SET_WORD;
-    if (
-      hasSet && byte === DOT || window === SET_CONFIG_START ||
-      window === CURRVAL_END || window === LASTVAL_END || window === LOAD ||
-      window === DBLINK_END
-    ) return true;
-  }
-  return false;
-}
-
-/** The start of a message, without comments, as far as it is surely not within a string. */
-function plainStartOf(text: RawText): RawText {
-  const tokens = text.slice(0, MAX_PLAIN_CHARS).matchAll(PLAIN_TOKEN);
-  return Array.from(tokens, ([token, comment]) => comment ? " " : token).join(
-    "",
-  );
+/** Nothing is noted yet. */
+export function createStatementNotes(): StatementNotes {
+  return {
+    ...createHiddenState(),
+    bound: new Map(),
+    readAfter: null,
+    hasHiddenStyle: false,
+  };
 }
 
 /**
- * Adds what a statement's text says. Hidden state is also found within strings and comments, which errs on the safe
- * side. {@linkcode READ_AFTER_SETTING} is not, because a client's data must not change it.
+ * Notes a whole statement.
+ *
+ * @param notes The session's notes.
+ * @param name Its name in a Parse message; null in a simple query.
+ * @param text The statement.
+ * @returns Its code, in lower case and without comments and strings.
  */
-export function noteStatement(
-  former: StatementNotes | null,
+export function noteWholeStatement(
+  notes: StatementNotes,
+  name: RawText | null,
   text: RawText,
-  isStart: boolean,
-): StatementNotes | null {
-  const notes = former ??
-    { settings: new Set<string>(), obstacle: null, readAfter: null };
-  for (const [, name = ""] of text.matchAll(SET)) noteSetting(notes, name);
-  for (const [, name, local] of text.matchAll(SET_CONFIG)) {
-    if (name !== undefined) noteSetting(notes, name);
-    else if (local === undefined) notes.obstacle = "unlisted_setting";
+): string {
+  const { code, bound } = noteStatement(notes, text);
+  if (bound.length > 0) {
+    // The arguments of an EXECUTE are not read.
+    const isRead = name !== null && !/^\s*prepare\b/.test(code) &&
+      notes.bound.size < MAX_BOUND_STATEMENTS;
+    if (isRead) notes.bound.set(name, bound);
+    else notes.hasComputedName = true;
   }
-  if (SEQUENCE_VALUE.test(text)) notes.obstacle = "sequence_value";
-  if (LIBRARY.test(text)) notes.obstacle = "library";
-  const plain = isStart && /read_after/i.test(text) ? plainStartOf(text) : "";
-  for (const [, value = "default"] of plain.matchAll(READ_AFTER)) {
-    notes.readAfter = value;
+  notes.hasHiddenStyle ||= UNREPORTED_STYLE.test(code);
+  if (!/read_after|(?:reset|discard)\s+all/.test(code)) return code;
+  for (const { code, strings } of splitStatements(text).map(splitSql)) {
+    const [found, word = "default"] = READ_AFTER.exec(code) ?? [];
+    if (found) notes.readAfter = strings[0]?.text ?? word;
   }
-  const isEmpty = notes.settings.size === 0 && notes.obstacle === null &&
-    notes.readAfter === null;
-  return isEmpty ? null : notes;
+  return code;
 }
 
-function noteSetting(notes: StatementNotes, quoted: string): void {
-  const name = quoted.replaceAll('"', "").replaceAll(
-    /[A-Z]/g,
-    (letter) => letter.toLowerCase(),
-  );
-  if (!name.includes(".") || notes.settings.has(name)) return;
-  if (notes.settings.size < MAX_SETTINGS) notes.settings.add(name);
-  else notes.obstacle = "unlisted_setting";
+function shortAt(body: RawText, at: number): number {
+  return body.charCodeAt(at) << 8 | body.charCodeAt(at + 1);
+}
+
+/** The values in a Bind message, from the offset behind the statement's name. Those beyond its end are missing. */
+function boundValues(body: RawText, from: number): RawText[] {
+  const values: RawText[] = [];
+  let at = from + 2 + 2 * shortAt(body, from);
+  const count = shortAt(body, at);
+  for (at += 2; values.length < count && at + 4 <= body.length;) {
+    const end = at + 4 + Math.max(0, rawIntegerAt(body, at));
+    if (end > body.length) break;
+    values.push(body.slice(at + 4, at = end));
+  }
+  return values;
+}
+
+/** Notes the start of a Bind message, if its statement calls `set_config` with parameters. */
+export function noteBind(notes: StatementNotes, body: RawText): void {
+  const [portal = "", name, rest] = body.split("\0", 3);
+  if (name === undefined || rest === undefined) {
+    notes.hasComputedName = true;
+    return;
+  }
+  const calls = notes.bound.get(name);
+  if (!calls) return;
+  const values = boundValues(body, portal.length + name.length + 2);
+  for (const { name, isLocal } of calls) {
+    const local = isLocal === null ? "" : values[isLocal - 1] ?? "";
+    // In binary, true is the byte 1.
+    if (/^(?:t|true|on|y|yes|1)$/i.test(local) || local === "\x01") continue;
+    const given = name === null ? undefined : values[name - 1];
+    if (given === undefined) notes.hasComputedName = true;
+    else noteSettingName(notes, given);
+  }
 }

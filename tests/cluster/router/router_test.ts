@@ -3,6 +3,7 @@ import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { ROUTING_STEPS } from "./routing.ts";
 import { SESSION_STEPS } from "./sessions.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
+import { TLS_STEPS } from "./tls.ts";
 const OPTIONS = {
   hba: ["hostssl replication postgres 127.0.0.1/32 scram-sha-256"],
   flags: {
@@ -21,6 +22,7 @@ Deno.test("through the routers of three nodes:", (t) =>
       runSteps(t, cluster, [
         ...ROUTING_STEPS,
         ...CLIENT_STEPS,
+        ...TLS_STEPS,
         ...SESSION_STEPS,
       ]),
   ));

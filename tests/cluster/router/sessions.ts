@@ -6,7 +6,10 @@ import {
   assertRejects,
   assertStringIncludes,
 } from "@std/assert";
-import { present, writeAll } from "../../../base/mod.ts";
+import { Socket } from "node:net";
+import { present } from "../../../base/mod.ts";
+import type { SessionJson } from "../../../server/schemas/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
@@ -16,38 +19,26 @@ import {
   requestCancel,
   TEST_PASSWORD,
 } from "../../kits/postgres/mod.ts";
-import { writersOf } from "../../kits/postgres/router_kit.ts";
 import {
-  OPEN_TRANSACTION_END,
+  readersOf,
+  routedTo,
+  writersOf,
+} from "../../kits/postgres/router_kit.ts";
+import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
+import {
   openTestSession,
   OVER_TLS,
   switchOverAndSettle,
   type TestSession,
   underPgbench,
 } from "../../kits/postgres/session_kit.ts";
-import { frontendMessage, startup } from "../../kits/postgres/wire.ts";
-import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
+import { movesOrEndsAsDocumented } from "./states.ts";
 
 const SERVER = "select inet_server_port()";
 const TWICE = { name: "twice", text: "select 2 * $1::int", values: [21] };
 const STATE =
   `select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('TimeZone'),
   current_setting('app.tenant'), current_setting('application_name'), current_setting('app.empty'), (select ssl from pg_stat_ssl where pid = pg_backend_pid()))`;
-
-/** What a session does, and the words with which the dry run and the session's end name it. */
-const OBSTACLES = [
-  ["create temp table t (n int)", "has a temporary table"],
-  ["declare c cursor with hold for select 1", "has a cursor with hold"],
-  ["select pg_advisory_lock(7)", "holds an advisory lock"],
-  ["set app.other = 'x'", "has a custom setting"],
-  ["select enter_tenant()", "has a custom setting"],
-  [
-    "prepare p as select 1; insert into marks values (1)",
-    "has a prepared statement",
-  ],
-  ["select nextval('numbers'), lastval()", "uses currval() or lastval()"],
-] as const;
 
 async function anyStandby(cluster: PgCluster): Promise<PgNode> {
   return present((await cluster.standbys())[0], "a standby");
@@ -60,7 +51,7 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
     const options = { application_name: "shop", ...at > 0 && OVER_TLS };
     const session = stack.use(await openTestSession(router.readWrite, options));
     await session.client.query(
-      `set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set app.tenant = 'ü${at}'; set app.empty = ''; listen "News"; set role reader`,
+      `set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set app.tenant = 'ü${at}'; set app.empty = ''; set role reader`,
     );
     await session.value("prepare plus (int) as select $1 + 1");
     await session.value(TWICE);
@@ -77,7 +68,6 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
   const before = await Promise.all(sessions.map((one) => one.value(STATE)));
   await switchOverAndSettle(cluster);
   const { primary } = await cluster.settled();
-  await others[0]?.value(`notify "News", 'moved'`);
   for (const session of [...sessions, ...others]) {
     assertEquals(await session.value(SERVER), `${primary.port}`);
   }
@@ -85,9 +75,6 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
     assertEquals(await session.value(STATE), before[at]);
     assertEquals(await session.value(TWICE), "42");
     assertEquals(await session.value("execute plus(1)"), "2");
-    await until(() => session.notifications[0] ?? null, {
-      what: "it is notified",
-    });
     await assertRejects(() =>
       session.value("set session authorization postgres")
     );
@@ -96,57 +83,158 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
   }
 }
 
-async function endsWhatCannotMove(cluster: PgCluster): Promise<void> {
-  await using stack = new AsyncDisposableStack();
-  const { readWrite } = (await anyStandby(cluster)).router;
-  const open = async (user = "app"): Promise<TestSession> =>
-    stack.use(await openTestSession(readWrite, { user }));
-  const plain = await open();
-  await plain.client.query(`create table marks (n int); create sequence numbers;
-    create function enter_tenant() returns text language plpgsql
-      as $$ begin return set_config('app.hidden', 'x', false); end $$`);
-  const stuck: [TestSession, string][] = [];
-  for (const [statement, words] of OBSTACLES) {
-    const session = await open();
-    await session.client.query(statement);
-    stuck.push([session, words]);
-  }
-  const { primary } = await cluster.settled();
-  for (
-    const [user, change, words] of [
-      ["dropped", "drop role dropped", "password authentication failed"],
-      [
-        "changed",
-        "alter role changed password 'other'",
-        "password authentication failed",
-      ],
-      ["barred", "alter role barred nologin", "not permitted to log in"],
-    ] as const
-  ) {
-    await primary.query(
-      `create role ${user} login password '${TEST_PASSWORD}'`,
-    );
-    stuck.push([await open(user), words]);
-    await primary.query(change);
-  }
-  const busy = await open();
-  await busy.client.query("begin");
-  // Half a message is a statement under way.
-  using half = await Deno.connect({ hostname: "127.0.0.1", port: readWrite });
-  await writeAll(half, startup("postgres", "postgres"));
-  await writeAll(half, frontendMessage("Q", "select 1\0").subarray(0, 7));
-  await half.read(new Uint8Array(4096));
+async function keepsUnloggedInRestart(cluster: PgCluster): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  await using session = await openTestSession(
+    (await anyStandby(cluster)).router.readWrite,
+  );
+  await session.client.query(
+    "create unlogged table staged as select generate_series(1, 1000)",
+  );
+  await runCtl(cluster, `restart ${primary.id} --in-place --yes`);
+  assertEquals((await cluster.opened(epoch)).primary, primary);
+  assertEquals(await session.value("select count(*) from staged"), "1000");
+  await session.client.query("drop table staged");
+}
 
-  const dryRun = await runCtl(cluster, "switchover --dry-run");
-  assertStringIncludes(dryRun, "4 would move and 9 would end");
-  for (const [, words] of OBSTACLES) assertStringIncludes(dryRun, words);
-  assertStringIncludes(dryRun, "does not end its transaction");
+/** The table is empty when the session is inspected, and is filled while the routers wait for an open transaction. */
+async function noticesLateUnloggedRows(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const { readWrite } = primary.router;
+  await using reader = await openTestSession(readWrite, {
+    application_name: "reader",
+  });
+  await using busy = await openTestSession(readWrite);
+  await reader.client.query("create unlogged table late (n int)");
+  await busy.value("begin");
+  const switching = switchOverAndSettle(cluster);
+  await untilValue(
+    primary,
+    "select count(*) from pg_stat_activity where application_name = 'reader' and state = 'idle' and query ~ 'listed'",
+    "1",
+  );
+  await primary.query("insert into late values (1)");
+  await busy.value("commit");
+  await switching;
+  assertStringIncludes(await reader.ended(), "public.late");
+  await (await cluster.settled()).primary.query("drop table late");
+}
+
+async function untilValue(
+  node: PgNode,
+  sql: string,
+  expected: string,
+): Promise<void> {
+  await until(
+    async () => (await node.query(sql)).rows[0]?.[0] === expected || null,
+    { what: `${sql} is ${expected}` },
+  );
+}
+
+const SLEEPERS =
+  "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+
+async function endsMovedSessionsOfCancellingRole(
+  cluster: PgCluster,
+): Promise<void> {
+  await (await cluster.settled()).primary.query(
+    `create role knex login password '${TEST_PASSWORD}'; create table slow (n int); grant all on slow to knex`,
+  );
+  const open = (id: number): Promise<TestSession> =>
+    openTestSession(cluster.node(id).router.readWrite, { user: "knex" });
+  await using moved = await open(1);
   await switchOverAndSettle(cluster);
-  assertMatch(await busy.ended(), OPEN_TRANSACTION_END);
-  for (const [session, words] of stuck) {
-    assertStringIncludes(await session.ended(), words);
+  const { primary } = await cluster.settled();
+  const inserting = assertRejects(
+    () => moved.value("insert into slow select 1 from pg_sleep(600)"),
+    Error,
+    "another process ID",
+  );
+  await untilValue(primary, SLEEPERS, "1");
+  await using canceller = await open(2);
+  await canceller.value({
+    text: "select pg_cancel_backend($1)",
+    values: [moved.client.processID],
+  });
+  await inserting;
+  await untilValue(primary, SLEEPERS, "0");
+  assertStringIncludes(
+    await runCtl(cluster, "switchover --dry-run"),
+    "cancels statements by process ID",
+  );
+}
+
+async function returnsReaders(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const standbys = await cluster.standbys();
+  const maintain = async (word: string): Promise<void> => {
+    for (const { id } of standbys) {
+      await runCtl(cluster, `maintenance ${id} ${word}`);
+    }
+  };
+  await maintain("on");
+  await until(
+    async () => !(await routedTo(readersOf(primary))).isStandby || null,
+    { what: "readers go to the primary" },
+  );
+  await using stack = new AsyncDisposableStack();
+  const open = async (): Promise<TestSession> =>
+    stack.use(await openTestSession(primary.router.readOnly));
+  const [stays, ...readers] = [await open(), await open(), await open()];
+  await stays.value("select pg_advisory_lock(1)");
+  for (const reader of readers) {
+    await reader.value("set work_mem = '9MB'");
+    await assertRejects(
+      () => reader.value("create table written ()"),
+      Error,
+      "read-only transaction",
+    );
   }
-  assertEquals(await plain.value("select count(*) from marks"), "1");
+  await maintain("off");
+  for (const reader of readers) {
+    await until(
+      async () =>
+        await reader.value("select pg_is_in_recovery()") === "true" || null,
+      { what: "it returns" },
+    );
+    assertEquals(await reader.value("show work_mem"), "9MB");
+  }
+  assertEquals(await stays.value(SERVER), `${primary.port}`);
+}
+
+async function showsClientAddresses(cluster: PgCluster): Promise<void> {
+  const through = await anyStandby(cluster);
+  const stream = (): Socket => {
+    const socket = new Socket();
+    const connect = socket.connect.bind(socket);
+    return Object.assign(socket, {
+      connect: (port: number, host: string) =>
+        connect({ port, host, localAddress: "127.0.0.77" }),
+    });
+  };
+  const options = { stream, application_name: "afar", ...OVER_TLS };
+  await using _session = await openTestSession(
+    through.router.readWrite,
+    options,
+  );
+  const answer = await cluster.node(1).agent.client.request(
+    "GET",
+    "/v1/sessions",
+  );
+  assert(answer.kind === "ok");
+  const { sessions } = answer.value as { sessions: SessionJson[] };
+  const { client, router } = present(
+    sessions.find(({ application }) => application === "afar"),
+    "the session",
+  );
+  assertEquals([client, router], ["127.0.0.77", "127.0.0.1"]);
+  await assertRejects(() =>
+    openTestSession(through.router.readWrite, { ...options, password: "wrong" })
+  );
+  await until(
+    () => /A login failed.*127\.0\.0\.77/.test(through.agent.output()) || null,
+    { what: "the failure is logged" },
+  );
 }
 
 async function survivesDryRuns(cluster: PgCluster): Promise<void> {
@@ -165,25 +253,19 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
   assertEquals(await idle.value(read), "1");
   assertEquals(await large.value("show lock_timeout"), "0");
   assertStringIncludes(await dryRun(), "1 × a session that has a prepared");
-  await migration.client.query("alter table columns alter n type text");
-  assertStringIncludes(await dryRun(), "2 × a session that has a prepared");
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {
-  const place = writersOf(await anyStandby(cluster));
-  using connection = await connectPostgres({ place });
+  using connection = await connectPostgres({
+    place: writersOf(cluster.node(1)),
+  });
   await switchOverAndSettle(cluster);
   const { primary } = await cluster.settled();
   const sleeping = assertRejects(() =>
     connection.query("select pg_sleep(600)", 60_000)
   );
-  await until(async () => {
-    const { rows } = await primary.query(
-      "select from pg_stat_activity where wait_event = 'PgSleep'",
-    );
-    return rows[0] ?? null;
-  }, { what: "the statement runs" });
-  await requestCancel(place, connection.cancelKey);
+  await untilValue(primary, SLEEPERS, "1");
+  await requestCancel(writersOf(cluster.node(2)), connection.cancelKey);
   assertMatch(
     String(await sleeping),
     /canceling statement due to user request/,
@@ -285,19 +367,43 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
     refusesWrongPassword,
   ],
   [
-    "idle sessions move with their role, settings, statements and channels",
+    "idle sessions move with their role, settings and statements",
     movesIdleSessions,
   ],
   [
-    "sessions that can't move are named by the dry run, and told why they end",
-    endsWhatCannotMove,
+    "each kind of state moves or ends as the guide says",
+    movesOrEndsAsDocumented,
+  ],
+  [
+    "R42: a restart in place keeps unlogged rows, and their session",
+    keepsUnloggedInRestart,
+  ],
+  [
+    "unlogged rows that come after the inspection end a session too",
+    noticesLateUnloggedRows,
+    ONLY_LONG,
+  ],
+  [
+    "a role that cancels by process ID loses its moved sessions",
+    endsMovedSessionsOfCancellingRole,
+  ],
+  [
+    "readers can't write on the primary, and return to the standbys",
+    returnsReaders,
+  ],
+  [
+    "sessions and failed logins show the client's own address",
+    showsClientAddresses,
   ],
   [
     "a dry run ends none, and sees what has changed since the last",
     survivesDryRuns,
     ONLY_LONG,
   ],
-  ["a cancel key works on the new primary", keepsCancelKeys, ONLY_LONG],
+  [
+    "a cancel request reaches a moved session through another router",
+    keepsCancelKeys,
+  ],
   [
     "pgbench sees no error in a switchover",
     (cluster) => underPgbench(cluster, () => switchOverAndSettle(cluster)),

@@ -27,7 +27,6 @@ export interface NodePostgresClient {
     values?: unknown[],
   ): Promise<{ rows: Record<string, unknown>[] }>;
   on(event: "error", listener: (error: Error) => void): void;
-  on(event: "notification", listener: (one: { payload: string }) => void): void;
   end(): Promise<void>;
 }
 
@@ -42,10 +41,9 @@ export const NODE_POSTGRES: {
 export const OPEN_TRANSACTION_END =
   /does not end its transaction|due to administrator command/;
 
-/** A session of node-postgres that notes what its server says unasked. */
+/** A session of node-postgres that notes the error with which it ends. */
 export interface TestSession extends AsyncDisposable {
   readonly client: NodePostgresClient;
-  readonly notifications: readonly string[];
   /** Returns the first value of a statement's result, as text. */
   value(query: PgQuery): Promise<string>;
   /** Waits until the session is ended, and returns the error's message. */
@@ -65,13 +63,11 @@ export async function openTestSession(
     database: "postgres",
     ...options,
   });
-  const [errors, notifications]: [string[], string[]] = [[], []];
+  const errors: string[] = [];
   client.on("error", ({ message }) => errors.push(message));
-  client.on("notification", ({ payload }) => notifications.push(payload));
   await client.connect();
   return {
     client,
-    notifications,
     value: async (query) =>
       String(Object.values((await client.query(query)).rows[0] ?? {})[0]),
     ended: () => until(() => errors[0] ?? null, { what: "the session ends" }),
@@ -102,7 +98,7 @@ export function withSessionCluster(
       ...options.hba ?? [],
       "host all postgres 127.0.0.1/32 trust",
       "host all by_password 127.0.0.1/32 password",
-      "host all all 127.0.0.1/32 md5",
+      "host all all 127.0.0.0/8 md5",
     ],
   }, async (cluster) => {
     await (await cluster.settled()).primary.query(ROLES);

@@ -4,10 +4,11 @@ import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../../../server/config/mod.ts";
 import {
-  type Router,
-  type RouterDependencies,
+  type AgentQueries,
+  ClusterRoutes,
+  type ClusterRoutesOptions,
+  Router,
   type RouterStats,
-  startRouter,
 } from "../../../../server/router/mod.ts";
 import {
   openPhase,
@@ -164,6 +165,8 @@ export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   readOnlyFallback: true,
   proxyProtocol: false,
   tls: "passthrough",
+  passthroughName: "passthrough",
+  readOnlyWithoutLeader: false,
   quietTimeoutMs: 3000,
   holdTimeoutMs: 2000,
   sessionSettings: [],
@@ -172,11 +175,44 @@ export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
 
 const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));
 
-/** The dependencies of such a router that concern agents. */
-export const WITHOUT_AGENTS: Pick<RouterDependencies, "agents" | "onReport"> = {
-  agents: { verifier: noAgent, flushPosition: noAgent, awaitReplay: noAgent },
-  onReport: () => {},
-};
+/** Starts a router without a node. `cluster` plays what it needs of one. */
+export function startTestRouter(
+  settings: Partial<NodeConfig["router"]>,
+  hba: string,
+  { syncWaiters = noAgent, ...cluster }:
+    & Pick<
+      ClusterRoutesOptions,
+      "state" | "observations" | "confirm" | "electionTimeoutMs"
+    >
+    & Partial<Pick<AgentQueries, "syncWaiters">>,
+): Promise<Router> {
+  const node = {
+    ...cluster,
+    settings: { ...TEST_ROUTER_SETTINGS, ...settings },
+    clock: systemClock(),
+  };
+  const source = new ClusterRoutes({
+    ...node,
+    id: 1,
+    signal: new AbortController().signal,
+    hasLeader: () => true,
+    agents: {
+      syncWaiters,
+      verifier: noAgent,
+      flushPosition: noAgent,
+      awaitReplay: noAgent,
+      cancel: noAgent,
+      noteCancellingRole: noAgent,
+    },
+  });
+  return Router.start({
+    ...node,
+    source,
+    certificates: null,
+    access: { hba, guarded: ["postgres"] },
+    onReport: () => {},
+  });
+}
 
 /** Starts three fake servers and a router in front of them. */
 export async function openRouterFixture(
@@ -196,15 +232,8 @@ export async function openRouterFixture(
     of: null,
     state: null,
   };
-  const router = await startRouter({
-    id: 1,
-    certificates: null,
-    router: { ...TEST_ROUTER_SETTINGS, ...settings },
-    raft: { electionTimeoutMs: 300 },
-    access: { hba, guarded: ["postgres"] },
-  }, {
-    ...WITHOUT_AGENTS,
-    clock: systemClock(),
+  const router = await startTestRouter(settings, hba, {
+    electionTimeoutMs: 300,
     state: () => {
       const { phase, grant, configs } = now.known;
       if (cache.of !== now.known) cache.state = null;
@@ -223,7 +252,6 @@ export async function openRouterFixture(
       return Promise.resolve(now.known.waits ? ALL_BACKENDS : new Set());
     },
   });
-  if (!router) throw new Error("No port is set");
   const wires: TestConnection[] = [];
   const ending = stack.move();
   const { ports } = router;
@@ -238,7 +266,7 @@ export async function openRouterFixture(
     servers,
     know: (change) => {
       now.known = { ...now.known, ...change };
-      router.applied();
+      router.refreshRoutes();
     },
     confirms: () => now.confirms,
     questions: () => now.questions,

@@ -1,0 +1,245 @@
+/**
+ * A node's side of the routers that run alone. Each such router keeps a request open at every node. The node answers it
+ * when the routes change, or when it has a question about the router's sessions.
+ *
+ * @module
+ */
+import { createHash } from "node:crypto";
+import { type Clock, withTimeout } from "../../base/mod.ts";
+import type { RouterReport } from "../../pg/policy/mod.ts";
+import { Problem } from "../request/mod.ts";
+import {
+  type HbaCheckSettings,
+  mergeSessionAnswers,
+  type SessionAnswer,
+  type SessionQuery,
+} from "./loop/mod.ts";
+import type { RouteSource } from "./router.ts";
+import type { RoutingTable } from "./routes/mod.ts";
+
+/** What a router that runs alone must know besides its table. None of it is secret. */
+export interface ClusterDescription {
+  /** The API of each member with PostgreSQL, as `HOST:PORT`. */
+  readonly apis: readonly string[];
+  readonly access: HbaCheckSettings;
+  /** The authority of PostgreSQL's certificates, as PEM; null without TLS. */
+  readonly authority: string | null;
+  readonly electionTimeoutMs: number;
+  /** Grows with each phase of each epoch. */
+  readonly progress: number;
+  readonly hasLeader: boolean;
+}
+
+/** A router's request. */
+export interface RouterPoll {
+  /** A random ID of the router's process. */
+  readonly router: string;
+  /** Orders the router's requests. */
+  readonly sequence: number;
+  /** The version of the routes that it has from this node. Empty asks for an answer at once. */
+  readonly version: string;
+  /** Whether the routes must first be confirmed by a majority. */
+  readonly confirm: boolean;
+  /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
+  readonly follows: boolean;
+  /** Null before it listens. */
+  readonly report: RouterReport | null;
+  readonly answers: readonly {
+    readonly id: number;
+    readonly answer: SessionAnswer;
+  }[];
+}
+
+/** The routes as they travel. */
+export interface SentRoutes extends ClusterDescription {
+  readonly table: RoutingTable;
+  readonly hba: readonly (readonly [number, string])[];
+}
+
+/** A node's answer. */
+export interface RouterUpdate {
+  readonly version: string;
+  /** A random ID of the node's process, and the number of this answer in it. */
+  readonly boot: string;
+  readonly sequence: number;
+  readonly routes: SentRoutes;
+  readonly queries: readonly {
+    readonly id: number;
+    readonly query: SessionQuery;
+  }[];
+}
+
+/** How long a request stays open without news. */
+export const POLL_MS = 1000;
+/** A router that has sent no request for this long is forgotten, and no stop waits for it. */
+const ABSENT_MS = 2 * POLL_MS;
+const QUERY_TIMEOUT_MS = 3500;
+const MAX_ROUTERS = 256;
+const MAX_QUERIES = 1000;
+
+interface AttachedRouter {
+  poll: RouterPoll;
+  heardAtMs: number;
+  readonly queries: { readonly id: number; readonly query: SessionQuery }[];
+  /** Ends the open request; null if there is none. */
+  wake: (() => void) | null;
+  /** The version of the routes with which that request came. */
+  version: string;
+}
+
+/** An option of a rule may be the password of an LDAP or RADIUS server. The router only compares options. */
+function withoutSecrets(rules: string): string {
+  return rules.replaceAll(
+    /\b(ldapbindpasswd|radiussecrets)=("[^"]*"|\S)*/g,
+    "$1=hidden",
+  );
+}
+
+/** The routers that run alone, as one node knows them. */
+export class AttachedRouters {
+  /** Gives them their routes and answers. */
+  readonly source: RouteSource;
+  readonly #describe: () => ClusterDescription;
+  readonly #clock: Clock;
+  readonly #onReport: () => void;
+  readonly #routers = new Map<string, AttachedRouter>();
+  readonly #answers = new Map<number, (answer: SessionAnswer) => void>();
+  readonly #boot = crypto.randomUUID();
+  #nextId = 1;
+  #isStopped = false;
+
+  constructor(
+    source: RouteSource,
+    { describe, clock, onReport }: {
+      describe(): ClusterDescription;
+      readonly clock: Clock;
+      onReport(): void;
+    },
+  ) {
+    this.source = source;
+    this.#describe = describe;
+    this.#clock = clock;
+    this.#onReport = onReport;
+  }
+
+  /** Answers a router's request, as soon as there is news for it. */
+  async poll(poll: RouterPoll): Promise<RouterUpdate> {
+    const router = this.#record(poll);
+    if (poll.confirm) await this.source.confirm();
+    if (
+      poll.version === this.#current().version && router.queries.length === 0
+    ) {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      router.wake?.();
+      router.wake = resolve;
+      router.version = poll.version;
+      await withTimeout(promise, { clock: this.#clock, timeoutMs: POLL_MS });
+      if (router.wake === resolve) router.wake = null;
+    }
+    return {
+      ...this.#current(),
+      boot: this.#boot,
+      sequence: this.#nextId++,
+      queries: router.queries.splice(0),
+    };
+  }
+
+  /** Call it when the routes may have changed. */
+  refreshRoutes(): void {
+    const waiting = this.#present().filter(({ wake }) => wake);
+    if (waiting.length === 0) return;
+    const { version } = this.#current();
+    for (const router of waiting) {
+      if (router.version !== version) router.wake?.();
+    }
+  }
+
+  /** How far each has come before a planned stop. */
+  reports(): RouterReport[] {
+    return this.#present().flatMap(({ poll }) => poll.report ?? []);
+  }
+
+  /** Asks those that follow this node about their sessions. */
+  async query(query: SessionQuery): Promise<SessionAnswer> {
+    const asked = this.#present().filter(({ poll }) =>
+      poll.follows && poll.report
+    );
+    return mergeSessionAnswers(
+      await Promise.all(asked.map((router) => this.#ask(router, query))),
+    );
+  }
+
+  /** Ends all open requests. The routers go on with the other nodes. */
+  stop(): void {
+    this.#isStopped = true;
+    for (const { wake } of this.#routers.values()) wake?.();
+  }
+
+  async #ask(
+    router: AttachedRouter,
+    query: SessionQuery,
+  ): Promise<SessionAnswer> {
+    if (this.#answers.size >= MAX_QUERIES) {
+      throw new Problem("busy", "Too many questions to routers are under way");
+    }
+    const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
+    const id = this.#nextId++;
+    this.#answers.set(id, resolve);
+    router.queries.push({ id, query });
+    router.wake?.();
+    const answer = await withTimeout(promise, {
+      clock: this.#clock,
+      timeoutMs: QUERY_TIMEOUT_MS,
+    });
+    this.#answers.delete(id);
+    if (answer) return answer.value;
+    throw new Problem("conflict", "A router that runs alone does not answer");
+  }
+
+  #present(): AttachedRouter[] {
+    for (const [id, { heardAtMs }] of this.#routers) {
+      if (this.#clock.nowMs() - heardAtMs > ABSENT_MS) this.#routers.delete(id);
+    }
+    return this.#isStopped ? [] : [...this.#routers.values()];
+  }
+
+  #record(poll: RouterPoll): AttachedRouter {
+    const known = this.#routers.get(poll.router);
+    if (!known && this.#present().length >= MAX_ROUTERS) {
+      throw new Problem(
+        "busy",
+        `This node serves ${MAX_ROUTERS} routers already`,
+      );
+    }
+    const router = known ??
+      { poll, heardAtMs: 0, queries: [], wake: null, version: "" };
+    const isChanged = !known ||
+      JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
+    if (poll.sequence > router.poll.sequence) router.poll = poll;
+    router.heardAtMs = this.#clock.nowMs();
+    this.#routers.set(poll.router, router);
+    for (const { id, answer } of poll.answers) this.#answers.get(id)?.(answer);
+    if (isChanged) this.#onReport();
+    return router;
+  }
+
+  #current(): Pick<RouterUpdate, "version" | "routes"> {
+    const { table, hba } = this.source.routes();
+    const described = this.#describe();
+    const routes: SentRoutes = {
+      ...described,
+      access: {
+        ...described.access,
+        hba: withoutSecrets(described.access.hba),
+      },
+      table,
+      hba: [...hba].map(([version, text]) => [version, withoutSecrets(text)]),
+    };
+    return {
+      version: createHash("sha256").update(JSON.stringify(routes)).digest(
+        "base64",
+      ),
+      routes,
+    };
+  }
+}

@@ -1,0 +1,238 @@
+import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
+import {
+  type ClusterState,
+  currentPrimary,
+  type Epoch,
+  type MemberId,
+} from "../../pg/cluster/mod.ts";
+import {
+  isStopPrepared,
+  type Observations,
+  plannedStopOf,
+} from "../../pg/policy/mod.ts";
+import type { NodeConfig } from "../config/mod.ts";
+import type {
+  CancelLookupResult,
+  CancelRequest,
+  LoopQuestion,
+} from "./loop/mod.ts";
+import type { Routes, RouteSource } from "./router.ts";
+import {
+  computeRoutingTable,
+  EMPTY_ROUTING_TABLE,
+  hbaTextsOf,
+} from "./routes/mod.ts";
+import { isProofOf } from "./scripts/mod.ts";
+
+/** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
+export interface AgentQueries {
+  /** A role's stored password; null if it has none. */
+  verifier(member: MemberId, user: string): Promise<string | null>;
+  /** How far a primary has flushed its WAL; null if the member is not the primary of that epoch. */
+  flushPosition(member: MemberId, epoch: Epoch): Promise<Lsn | null>;
+  /** Waits a moment for a member to replay an epoch's WAL up to a position. Returns how far it has come. */
+  awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
+  /** Which backends of a member wait for synchronous replication. */
+  syncWaiters(member: MemberId): Promise<ReadonlySet<number>>;
+  /** Hands a cancel request to all routers. */
+  cancel(request: CancelRequest): Promise<CancelLookupResult>;
+  /** Records for the cluster that a role cancels by process ID. */
+  noteCancellingRole(user: string): Promise<void>;
+}
+
+/** What {@linkcode ClusterRoutes} needs of its node. */
+export interface ClusterRoutesOptions {
+  readonly id: MemberId;
+  readonly settings: NodeConfig["router"];
+  readonly electionTimeoutMs: number;
+  readonly clock: Clock;
+  readonly signal: AbortSignal;
+  readonly agents: AgentQueries;
+  /** The replicated state as it is applied here. */
+  state(): ClusterState;
+  /** The agents' latest reports; null until this node runs as a member. */
+  observations(): Observations | null;
+  hasLeader(): boolean;
+  /** Resolves once everything that was committed before the call is applied here. */
+  confirm(timeoutMs: number): Promise<void>;
+}
+
+/** A stale verifier admits nobody, because the server checks the password too. */
+const VERIFIER_TTL_MS = 10_000;
+const VERIFIER_PATIENCE_MS = 2000;
+const VERIFIER_RETRY_MS = 100;
+const MAX_VERIFIERS = 1000;
+const RETRY_MS = 10;
+
+type Question<K> = Extract<LoopQuestion, { kind: K }>;
+
+/** Lets callers share a call that starts after they have asked. One runs at a time. */
+function shareFreshCalls<T>(call: () => Promise<T>): () => Promise<T> {
+  let running: Promise<unknown> = Promise.resolve();
+  let next: Promise<T> | null = null;
+  return () => {
+    if (next) return next;
+    next = running.then(() => {
+      next = null;
+      return call();
+    });
+    running = next.catch(() => {});
+    return next;
+  };
+}
+
+/** What a node tells routers: its own, and those that run alone. */
+export class ClusterRoutes implements RouteSource {
+  readonly #node: ClusterRoutesOptions;
+  /** The planned stop that is prepared, and since when. */
+  #prepared: { readonly id: string | null; readonly sinceMs: number } = {
+    id: null,
+    sinceMs: 0,
+  };
+  readonly #verifiers = new Map<
+    string,
+    { readonly found: Promise<string | null>; readonly untilMs: number }
+  >();
+  /** The readers of one member that wait for the same position share a call. */
+  readonly #waits = new Map<string, Promise<Lsn>>();
+  readonly #latest = shareFreshCalls(() => this.#latestPosition());
+
+  constructor(node: ClusterRoutesOptions) {
+    this.#node = node;
+  }
+
+  routes(): Routes {
+    const { id, settings, clock } = this.#node;
+    const [state, seen] = [this.#node.state(), this.#node.observations()];
+    if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
+    const stop = isStopPrepared(state, seen)
+      ? plannedStopOf(state, seen)?.id ?? null
+      : null;
+    if (stop !== this.#prepared.id) {
+      this.#prepared = { id: stop, sinceMs: clock.nowMs() };
+    }
+    const table = computeRoutingTable(state, seen, {
+      ...settings,
+      lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader()
+        ? id
+        : null,
+      preparedMs: clock.nowMs() - this.#prepared.sinceMs,
+    });
+    return { table, hba: hbaTextsOf(state, table.hbaVersions) };
+  }
+
+  confirm(): Promise<void> {
+    return this.#node.confirm(this.#node.electionTimeoutMs);
+  }
+
+  answer(question: LoopQuestion): Promise<string | null> {
+    return this.#answer(question).catch(() => null);
+  }
+
+  async #answer(question: LoopQuestion): Promise<string | null> {
+    const { agents, clock, signal, settings } = this.#node;
+    switch (question.kind) {
+      case "verifier":
+        return await this.#provenVerifier(question);
+      case "sync_waiters":
+        return [...await agents.syncWaiters(question.member)].join();
+      case "cancel":
+        return JSON.stringify(await agents.cancel(question));
+      case "cancelling_role":
+        await agents.noteCancellingRole(question.user);
+        return "";
+      case "replay":
+        return await pollUntil(
+          () =>
+            this.#hasReplayed(question).then(
+              (has) => has ? "" : null,
+              () => null,
+            ),
+          {
+            clock,
+            timeoutMs: settings.waitTimeoutMs,
+            everyMs: RETRY_MS,
+            signal,
+          },
+        );
+    }
+  }
+
+  /** This node's PostgreSQL is asked first. It may be down, or not have replayed a new password yet. */
+  async #provenVerifier(
+    { member, user, proof }: Question<"verifier">,
+  ): Promise<string | null> {
+    const { agents, clock, signal } = this.#node;
+    const recent = await this.#recentVerifier(user);
+    if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) {
+      return recent;
+    }
+    const found = await pollUntil(
+      () => agents.verifier(member, user).then((one) => one ?? "", () => null),
+      {
+        clock,
+        signal,
+        timeoutMs: VERIFIER_PATIENCE_MS,
+        everyMs: VERIFIER_RETRY_MS,
+      },
+    );
+    if (found === null) return null;
+    if (found !== recent) {
+      this.#verifiers.set(user, {
+        found: Promise.resolve(found),
+        untilMs: clock.nowMs() + VERIFIER_TTL_MS,
+      });
+    }
+    return isProofOf(proof, found) ? found : "";
+  }
+
+  #recentVerifier(user: string): Promise<string | null> {
+    const { id, agents, clock } = this.#node;
+    const known = this.#verifiers.get(user);
+    if (known && known.untilMs > clock.nowMs()) return known.found;
+    if (this.#verifiers.size >= MAX_VERIFIERS) this.#verifiers.clear();
+    const found = agents.verifier(id, user).catch(() => null);
+    this.#verifiers.set(user, {
+      found,
+      untilMs: clock.nowMs() + VERIFIER_TTL_MS,
+    });
+    return found;
+  }
+
+  /** A position that no commit exceeds which was acknowledged before the call; null while there is no primary. */
+  async #latestPosition(): Promise<{ epoch: Epoch; lsn: Lsn } | null> {
+    const { state, agents } = this.#node;
+    const { phase } = state();
+    const primary = currentPrimary(state());
+    if (phase.kind !== "open" || !primary) return null;
+    const { epoch } = phase;
+    // A primary that has been replaced would answer too.
+    const [lsn] = await Promise.all([
+      agents.flushPosition(primary.id, epoch),
+      this.confirm(),
+    ]);
+    const now = state().phase;
+    return lsn !== null && now.kind === "open" && now.epoch === epoch
+      ? { epoch, lsn }
+      : null;
+  }
+
+  async #hasReplayed(
+    { member, lsn: wanted }: Question<"replay">,
+  ): Promise<boolean> {
+    const { phase } = this.#node.state();
+    if (phase.kind !== "open") return false;
+    const position = wanted === "latest"
+      ? await this.#latest()
+      : { epoch: phase.epoch, lsn: wanted };
+    if (position === null) return false;
+    const { epoch, lsn } = position;
+    const key = `${member} ${epoch} ${lsn}`;
+    const wait = this.#waits.get(key) ??
+      this.#node.agents.awaitReplay(member, epoch, lsn).finally(() =>
+        this.#waits.delete(key)
+      );
+    this.#waits.set(key, wait);
+    return await wait >= lsn;
+  }
+}

@@ -1,0 +1,263 @@
+import {
+  type Clock,
+  createTasks,
+  messageOf,
+  pause,
+  present,
+  withDeadline,
+} from "../../base/mod.ts";
+import type { RouterReport } from "../../pg/policy/mod.ts";
+import { logger } from "../observe/mod.ts";
+import {
+  POLL_MS,
+  type RouterPoll,
+  type RouterUpdate,
+  type SentRoutes,
+} from "./attached_routers.ts";
+import type { LoopQuestion, SessionAnswer, SessionQuery } from "./loop/mod.ts";
+import type { Routes, RouteSource } from "./router.ts";
+import { EMPTY_ROUTING_TABLE } from "./routes/mod.ts";
+
+/** Options of {@linkcode RemoteRoutes}. */
+export interface RemoteRoutesOptions {
+  /** The URLs of some nodes' APIs. The others are learnt from them. */
+  readonly apis: readonly string[];
+  readonly clock: Clock;
+  readonly client: Deno.HttpClient;
+  /** Read for each request, so that the token can be replaced. */
+  token(): string;
+  report(): RouterReport | null;
+  query(query: SessionQuery): Promise<SessionAnswer>;
+  onChange(): void;
+}
+
+const RETRY_MS = 200;
+/** A node answers within {@linkcode POLL_MS}. One that takes this long counts as frozen. */
+const POLL_TIMEOUT_MS = 2 * POLL_MS;
+/** A question may wait for a standby's replay, for the node's `wait_timeout`. */
+const QUESTION_TIMEOUT_MS = 15_000;
+/** How long routes are kept although all nodes that answer are behind them. Only a restored cluster stays behind. */
+const BEHIND_MS = 5000;
+const REFUSED = [401, 403];
+
+const LOG = logger("router");
+
+interface NodeLink {
+  readonly url: string;
+  readonly stopping: AbortController;
+  /** The newest answer; null while the node does not answer. */
+  update: RouterUpdate | null;
+  isRefusing: boolean;
+  lastError: string;
+}
+
+/** The routes of a router that runs alone. It reports to all nodes, and follows the routes of one. */
+export class RemoteRoutes implements RouteSource {
+  readonly #options: RemoteRoutesOptions;
+  readonly #id = crypto.randomUUID();
+  readonly #links = new Map<string, NodeLink>();
+  readonly #tasks = createTasks();
+  #followed: NodeLink | null = null;
+  #routes: SentRoutes | null = null;
+  #followedAtMs = 0;
+  #sequence = 0;
+  #isStopped = false;
+
+  constructor(options: RemoteRoutesOptions) {
+    this.#options = options;
+    for (const url of options.apis) this.#link(url);
+  }
+
+  /** The last routes and what came with them; null before the first, and while the token is refused. */
+  get sent(): SentRoutes | null {
+    return this.#routes;
+  }
+
+  routes(): Routes {
+    const table = this.#routes?.table ??
+      {
+        ...EMPTY_ROUTING_TABLE,
+        why: "The cluster refuses this router's token",
+      };
+    return { table, hba: new Map(this.#routes?.hba) };
+  }
+
+  async confirm(): Promise<void> {
+    await this.#exchange(this.#requireFollowed(), { confirm: true });
+  }
+
+  async answer(question: LoopQuestion): Promise<string | null> {
+    // The followed node may have stopped just now.
+    const others = [...this.#links.values()].filter((one) =>
+      one.update && one !== this.#followed
+    );
+    for (const link of [this.#followed, others[0]]) {
+      const reply = link &&
+        await this.#post<{ answer: string | null }>(
+          link,
+          "ask",
+          question,
+          QUESTION_TIMEOUT_MS,
+        ).catch(() => null);
+      if (reply) return reply.answer;
+    }
+    return null;
+  }
+
+  /** Tells all nodes at once how far the router has come. */
+  sendReport(): void {
+    for (const link of this.#links.values()) {
+      if (link.update) this.#send(link, {});
+    }
+  }
+
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    for (const { stopping } of this.#links.values()) stopping.abort();
+    await this.#tasks.settled();
+  }
+
+  #requireFollowed(): NodeLink {
+    if (this.#followed) return this.#followed;
+    throw new Error("No node answers");
+  }
+
+  #link(url: string): void {
+    if (this.#links.has(url) || this.#isStopped) return;
+    const link = {
+      url,
+      stopping: new AbortController(),
+      update: null,
+      isRefusing: false,
+      lastError: "",
+    };
+    this.#links.set(url, link);
+    this.#tasks.own(this.#follow(link));
+  }
+
+  async #follow(link: NodeLink): Promise<void> {
+    const { signal } = link.stopping;
+    while (!signal.aborted) {
+      try {
+        await this.#exchange(link, { version: link.update?.version ?? "" });
+        link.lastError = "";
+      } catch (error) {
+        link.update = null;
+        if (signal.aborted) return;
+        if (link.lastError !== messageOf(error)) {
+          link.lastError = messageOf(error);
+          LOG.warning(
+            `The node at ${link.url} gives no routes: ${link.lastError}`,
+          );
+        }
+        this.#choose();
+        await pause(this.#options.clock, RETRY_MS, signal);
+      }
+    }
+  }
+
+  /** A lost report is repeated by the next request, and a lost answer ends in the node's timeout. */
+  #send(link: NodeLink, part: Partial<RouterPoll>): void {
+    this.#tasks.own(this.#exchange(link, part).catch(() => {}));
+  }
+
+  async #exchange(link: NodeLink, part: Partial<RouterPoll>): Promise<void> {
+    const poll: RouterPoll = {
+      router: this.#id,
+      sequence: ++this.#sequence,
+      version: "",
+      confirm: false,
+      follows: link === this.#followed,
+      report: this.#options.report(),
+      answers: [],
+      ...part,
+    };
+    const update = await this.#post<RouterUpdate>(
+      link,
+      "poll",
+      poll,
+      POLL_TIMEOUT_MS,
+    );
+    const isOld = link.update?.boot === update.boot &&
+      link.update.sequence > update.sequence;
+    if (!isOld) link.update = update;
+    for (const { id, query } of update.queries) {
+      this.#tasks.own(
+        this.#options.query(query).then(
+          (answer) => this.#send(link, { answers: [{ id, answer }] }),
+          () => {},
+        ),
+      );
+    }
+    this.#choose();
+  }
+
+  async #post<T>(
+    link: NodeLink,
+    path: string,
+    body: unknown,
+    timeoutMs: number,
+  ): Promise<T> {
+    const { clock, client, token } = this.#options;
+    return await withDeadline(
+      clock,
+      timeoutMs,
+      link.stopping.signal,
+      async (signal) => {
+        const response = await fetch(`${link.url}/v1/routers/${path}`, {
+          method: "POST",
+          headers: {
+            authorization: `Bearer ${token()}`,
+            "content-type": "application/json",
+          },
+          body: JSON.stringify(body),
+          client,
+          signal,
+        });
+        link.isRefusing = REFUSED.includes(response.status);
+        const json = await response.json();
+        if (response.ok) return json;
+        throw new Error(json.detail ?? `Status ${response.status}`);
+      },
+    );
+  }
+
+  /** Stays with a node until another is further on, because the nodes learn of a planned stop at different moments. */
+  #choose(): void {
+    const rank = ({ update }: NodeLink): number =>
+      update ? 2 * update.routes.progress + +update.routes.hasLeader : -1;
+    const links = [...this.#links.values()];
+    const former = this.#followed;
+    const best = links.reduce(
+      (one, other) => rank(other) > rank(one) ? other : one,
+      former ?? present(links[0], "a node"),
+    );
+    const routes = best.update?.routes;
+    const nowMs = this.#options.clock.nowMs();
+    const isBehind = (routes?.progress ?? 0) < (this.#routes?.progress ?? 0) &&
+      nowMs - this.#followedAtMs < BEHIND_MS;
+    this.#followed = routes && !isBehind ? best : null;
+    if (routes && !isBehind) {
+      this.#routes = routes;
+      this.#followedAtMs = nowMs;
+      this.#linkMembers(new URL(best.url).protocol, routes.apis);
+    } else if (
+      !routes && links.filter((one) => one.isRefusing).length > links.length / 2
+    ) this.#routes = null;
+    if (this.#followed !== former) this.sendReport();
+    this.#options.onChange();
+  }
+
+  #linkMembers(protocol: string, apis: readonly string[]): void {
+    const urls = [
+      ...this.#options.apis,
+      ...apis.map((one) => `${protocol}//${one}`),
+    ];
+    for (const url of urls) this.#link(url);
+    for (const link of this.#links.values()) {
+      if (urls.includes(link.url) || link === this.#followed) continue;
+      link.stopping.abort();
+      this.#links.delete(link.url);
+    }
+  }
+}

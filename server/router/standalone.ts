@@ -1,0 +1,160 @@
+import { join } from "node:path";
+import {
+  createWaker,
+  type HostPort,
+  messageOf,
+  present,
+  systemClock,
+} from "../../base/mod.ts";
+import { readTls } from "../../pg/instance/mod.ts";
+import { readSecretFile } from "../config/mod.ts";
+import {
+  generateAuthority,
+  generateTlsKey,
+  issueNodeCertificate,
+} from "../join/mod.ts";
+import {
+  createMetricRegistry,
+  logger,
+  METRICS_CONTENT_TYPE,
+} from "../observe/mod.ts";
+import { RemoteRoutes } from "./remote_routes.ts";
+import { Router, type RouterOptions } from "./router.ts";
+import { defineRouterMetrics } from "./router_metrics.ts";
+
+/** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
+export interface StandaloneRouterOptions {
+  readonly settings: RouterOptions["settings"];
+  /** The URLs of some nodes' APIs. */
+  readonly apis: readonly string[];
+  readonly tokenFile: string;
+  /** The authority of the API's certificates; null for the system's. */
+  readonly caFile: string | null;
+  /** What the router shows its clients; null for a certificate that it makes itself. */
+  readonly tls: { readonly cert: string; readonly key: string } | null;
+  /** Where it answers health checks; null for nowhere. */
+  readonly health: HostPort | null;
+  /** Stops the router. */
+  readonly signal: AbortSignal;
+}
+
+/** How often the token's file is read again. */
+const REREAD_MS = 5000;
+const LOG = logger("router");
+
+/** Writes a certificate that nothing vouches for. It is enough for `sslmode=require` and for channel binding. */
+async function writeOwnCertificate(
+  directory: string,
+): Promise<{ cert: string; key: string }> {
+  const files = {
+    cert: join(directory, "router.crt"),
+    key: join(directory, "router.key"),
+  };
+  const key = generateTlsKey();
+  const node = { name: "pgraft router", hosts: [Deno.hostname()], key };
+  const certificate = issueNodeCertificate(
+    generateAuthority(),
+    node,
+    Date.now(),
+  );
+  await Deno.writeTextFile(files.key, key, { mode: 0o600 });
+  await Deno.writeTextFile(files.cert, certificate.toString());
+  return files;
+}
+
+async function answerHealthCheck(
+  router: Router,
+  { url }: Request,
+): Promise<Response> {
+  const { pathname } = new URL(url);
+  if (pathname === "/livez") return Response.json({ live: true });
+  if (pathname !== "/readyz" && pathname !== "/metrics") {
+    return new Response(null, { status: 404 });
+  }
+  const stats = await router.stats();
+  if (pathname === "/metrics") {
+    const registry = createMetricRegistry();
+    defineRouterMetrics(registry, () => stats);
+    return new Response(registry.render(), {
+      headers: { "content-type": METRICS_CONTENT_TYPE },
+    });
+  }
+  return Response.json({ ready: stats.isTrusted }, {
+    status: stats.isTrusted ? 200 : 503,
+  });
+}
+
+/**
+ * Runs a router that is no member of the cluster, until the signal aborts.
+ *
+ * @throws {Error} If a file can't be read, or it can't listen.
+ */
+export async function runStandaloneRouter(
+  { settings, apis, tokenFile, caFile, tls, health, signal }:
+    StandaloneRouterOptions,
+): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const clock = systemClock();
+  const waker = createWaker(clock);
+  signal.addEventListener("abort", () => waker.wake());
+  let token = await readSecretFile(tokenFile);
+  let router: Router | null = null;
+  const client = stack.use(
+    Deno.createHttpClient({
+      caCerts: caFile ? [await Deno.readTextFile(caFile)] : [],
+    }),
+  );
+  const source = new RemoteRoutes({
+    apis,
+    clock,
+    client,
+    token: () => token,
+    report: () => router?.report() ?? null,
+    query: (query) => present(router, "a router that reports").query(query),
+    onChange: () => router ? router.refreshRoutes() : waker.wake(),
+  });
+  stack.defer(() => source.stop());
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
+  stack.defer(() => Deno.remove(directory, { recursive: true }));
+  const files = {
+    ...tls ?? await writeOwnCertificate(directory),
+    ca: join(directory, "ca.crt"),
+  };
+  if (tls) await readTls({ ...tls, ca: tls.cert });
+  for (
+    let written: string | null = null;
+    !signal.aborted;
+    await waker.sleep(REREAD_MS)
+  ) {
+    token = await readSecretFile(tokenFile).catch((error) => {
+      LOG.warning(`${messageOf(error)}; the token read before stays in use`);
+      return token;
+    });
+    if (source.sent === null) continue;
+    const { authority, access, electionTimeoutMs } = source.sent;
+    if (authority !== null && authority !== written) {
+      await Deno.writeTextFile(files.ca, written = authority);
+    }
+    if (router) continue;
+    const started = router = await Router.start({
+      settings,
+      certificates: authority === null ? null : files,
+      access,
+      electionTimeoutMs,
+      clock,
+      source,
+      onReport: () => source.sendReport(),
+    });
+    stack.defer(() => started.stop());
+    source.sendReport();
+    if (health === null) continue;
+    const place = {
+      hostname: health.host,
+      port: health.port,
+      onListen: () => {},
+    };
+    stack.use(
+      Deno.serve(place, (request) => answerHealthCheck(started, request)),
+    );
+  }
+}

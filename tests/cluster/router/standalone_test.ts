@@ -1,0 +1,88 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { authorityFileOf } from "../../kits/postgres/cluster.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+import { openTestSession, OVER_TLS } from "../../kits/postgres/session_kit.ts";
+import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
+import { servesWithoutMajority } from "./tls.ts";
+
+async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
+  await using router = await startStandaloneRouter(cluster, "beside");
+  await using writer = await openTestSession(router.readWrite, OVER_TLS);
+  await using reader = await openTestSession(router.readOnly, OVER_TLS);
+  for (const session of [writer, reader]) {
+    await session.value("set app.tenant = 'b'");
+  }
+  assertStringIncludes(
+    await runCtl(cluster, "switchover --dry-run"),
+    "1 would move and 0 would end",
+  );
+  const { primary } = await cluster.settled();
+  for (const node of [primary, ...await cluster.standbys()]) {
+    await node.agent.terminate();
+    for (const session of [writer, reader]) {
+      assertEquals(await session.value("show app.tenant"), "b");
+    }
+    node.restart();
+    await cluster.settled();
+  }
+  assertEquals(await writer.value("select pg_is_in_recovery()"), "false");
+}
+
+async function learnsNoSecret(cluster: PgCluster): Promise<void> {
+  await using router = await startStandaloneRouter(cluster, "doubted");
+  const { agent } = cluster.node(1);
+  using client = Deno.createHttpClient({
+    caCerts: [await Deno.readTextFile(authorityFileOf(agent))],
+  });
+  const call = async (
+    path: string,
+    body?: unknown,
+  ): Promise<[number, string]> => {
+    const answer = await fetch(`https://${agent.api}${path}`, {
+      client,
+      headers: { authorization: `Bearer ${router.token}` },
+      ...body !== undefined && { method: "POST", body: JSON.stringify(body) },
+    });
+    return [answer.status, (await answer.text()).trim()];
+  };
+  const proof = { kind: "scram", authMessage: "", proof: "A".repeat(43) + "=" };
+  assertEquals(
+    await call("/v1/routers/ask", {
+      kind: "verifier",
+      member: 1,
+      user: "app",
+      proof,
+    }),
+    [200, '{"answer":""}'],
+  );
+  for (const path of ["/v1/config", "/v1/cluster", "/v1/kv/key"]) {
+    assertEquals((await call(path))[0], 403);
+  }
+  await using session = await openTestSession(router.readWrite, OVER_TLS);
+  await runCtl(cluster, "token revoke doubted");
+  await session.ended();
+  await until(async () => await router.isReady() ? null : true, {
+    what: "it is not ready",
+  });
+}
+
+testOnCluster("a router that runs alone", {
+  flags: {
+    "postgresql-on-stop": "stop",
+    "router-read-only-without-leader": "true",
+    "router-wait-timeout": "2s",
+  },
+}, [
+  ["keeps its sessions while each node is stopped in turn", outlivesEveryNode],
+  [
+    "gets no verifier without a proof, and nothing once its token is revoked",
+    learnsNoSecret,
+  ],
+  [
+    "and a node's own router, without a majority, refuses inside TLS and offers its standby",
+    servesWithoutMajority,
+  ],
+]);
