@@ -4,18 +4,13 @@
  *
  * @module
  */
-import { present, systemClock } from "../../../base/mod.ts";
 import {
   type ClusterState,
   EMPTY_STATE,
   NO_TAGS,
 } from "../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../pg/policy/mod.ts";
-import { startRouter } from "../../../server/router/mod.ts";
-import {
-  TEST_ROUTER_SETTINGS,
-  WITHOUT_AGENTS,
-} from "../../kits/server/router/router_kit.ts";
+import { startTestRouter } from "../../kits/server/router/router_kit.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
 const HOST = "127.0.0.1";
@@ -95,26 +90,19 @@ const SEEN: Observations = new Map([[1, {
 
 if (import.meta.main) {
   const state = stateOf(Number(Deno.args[0]));
-  const router = await startRouter({
-    id: 1,
-    certificates: null,
-    router: {
-      ...TEST_ROUTER_SETTINGS,
-      readOnly: null,
-      threads: 0,
-      maxConnections: 9000,
-      maxWaiting: 1000,
-      maxLogins: 0,
-    },
-    raft: { electionTimeoutMs: 1000 },
-    access: { hba: "host all all all trust", guarded: ["postgres"] },
-  }, {
-    ...WITHOUT_AGENTS,
-    clock: systemClock(),
+  const settings = {
+    readOnly: null,
+    threads: 0,
+    maxConnections: 9000,
+    maxWaiting: 1000,
+    maxLogins: 0,
+  };
+  const router = await startTestRouter(settings, "host all all all trust", {
+    electionTimeoutMs: 1000,
     state: () => state,
     observations: () => SEEN,
     confirm: () => Promise.resolve(),
     syncWaiters: () => Promise.resolve(new Set<number>()),
   });
-  await printToTerminal(`${present(router, "a router").ports.read_write}\n`);
+  await printToTerminal(`${router.ports.read_write}\n`);
 }

@@ -6,7 +6,9 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { pause, systemClock } from "../../../base/mod.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
+import { switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
 import {
   type FigureColumn,
   formatFigure,
@@ -15,18 +17,19 @@ import {
   tableHead,
   tableRow,
 } from "../measure/figures.ts";
-import { type ProxyEndpoint, startProxies } from "./proxies.ts";
-import { measureFailover } from "./failover.ts";
-import { measureIdle } from "./idle.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
+import { measureFailover } from "./failover.ts";
+import { measureIdle } from "./idle.ts";
+import { type ProxyEndpoint, startProxies } from "./proxies.ts";
 
 const USAGE = `Usage: deno task bench router [options]
 
   --rounds N      runs of each way at each point (5)
   --seconds N     how long one lasts (3)
   --clients LIST  numbers of clients (1,8,32,128)
-  --scripts LIST  of select, tpcb (select,tpcb)
+  --scripts LIST  of simple, prepared, tls (all three only select), tpcb (all)
+  --switchover    measure instead the longest pause in a switchover, with 900 MB and 1500 transactions a second
   --idle          measure idle sessions before a server that only answers, instead
   --sessions N    how many of them (5000)
   --failover      measure instead how soon clients write again through three routers when the primary dies
@@ -39,6 +42,7 @@ interface Options {
   readonly clients: readonly number[];
   readonly scripts: readonly string[];
   readonly isIdle: boolean;
+  readonly isSwitchover: boolean;
   readonly isFailover: boolean;
   readonly writers: number;
   readonly sessions: number;
@@ -60,7 +64,7 @@ const SCALE = 10;
 /** The target number of latency samples per run. */
 const SAMPLES = 20_000;
 const COLUMNS: readonly FigureColumn[] = [
-  { title: "script", width: 6, isText: true },
+  { title: "script", width: 8, isText: true },
   { title: "clients", width: 7 },
   { title: "way", width: 10, isText: true },
   { title: "tps", width: 8 },
@@ -79,11 +83,13 @@ async function pgbench(
   port: number,
   words: readonly string[],
   directory: string,
+  sslMode = "disable",
 ): Promise<string> {
   const place = ["-h", "127.0.0.1", "-p", `${port}`, "-U", "postgres"];
   const { success, code, stdout, stderr } = await new Deno.Command("pgbench", {
     args: [...words, ...place, "postgres"],
     cwd: directory,
+    env: { PGSSLMODE: sslMode },
     stdin: "null",
   }).output();
   const text = new TextDecoder().decode(stdout);
@@ -103,17 +109,22 @@ async function runOnce(
   const pids = pid === null ? [] : [pid];
   const sampling = Math.min(1, SAMPLES / Math.max(1, expected));
   const beforeS = sumCpuSeconds(await readUsage(pids));
-  const text = await pgbench(port, [
-    "-n",
-    "-M",
-    "prepared",
-    ...script === "select" ? ["-S"] : [],
-    ...["-c", `${clients}`, "-j", `${Math.min(2, clients)}`],
-    ...["-T", `${seconds}`, "-l", `--sampling-rate=${sampling.toFixed(6)}`],
-  ], directory);
+  const text = await pgbench(
+    port,
+    [
+      "-n",
+      "-M",
+      script === "simple" || script === "tls" ? "simple" : "prepared",
+      ...script === "tpcb" ? [] : ["-S"],
+      ...["-c", `${clients}`, "-j", `${Math.min(2, clients)}`],
+      ...["-T", `${seconds}`, "-l", `--sampling-rate=${sampling.toFixed(6)}`],
+    ],
+    directory,
+    script === "tls" ? "require" : "disable",
+  );
   const usedS = sumCpuSeconds(await readUsage(pids)) - beforeS;
   const count = Number(COUNT.exec(text)?.[1]);
-  const tookMs = await readLatencies(directory);
+  const tookMs = (await takeLog(directory)).map(([, , us = 0]) => us / 1000);
   return {
     tps: Number(TPS.exec(text)?.[1]),
     p50Ms: quantile(tookMs, 0.5),
@@ -122,19 +133,17 @@ async function runOnce(
   };
 }
 
-/** Reads and removes what pgbench logged: the third field is how long a transaction took, in µs. */
-async function readLatencies(directory: string): Promise<number[]> {
-  const tookMs: number[] = [];
+/** Reads and removes what pgbench has logged. The third field is how long a transaction took, in µs. */
+async function takeLog(directory: string): Promise<number[][]> {
+  const lines: string[] = [];
   for await (const { name } of Deno.readDir(directory)) {
     if (!name.startsWith("pgbench_log.")) continue;
-    const text = await Deno.readTextFile(`${directory}/${name}`);
+    lines.push(await Deno.readTextFile(`${directory}/${name}`));
     await Deno.remove(`${directory}/${name}`);
-    for (const line of text.split("\n")) {
-      const us = Number(line.split(" ")[2]);
-      if (us > 0) tookMs.push(us / 1000);
-    }
   }
-  return tookMs;
+  return lines.join("").split("\n").filter(Boolean).map((line) =>
+    line.split(" ").map(Number)
+  );
 }
 
 /** Measures every endpoint in each round, rotating their order. */
@@ -241,7 +250,13 @@ async function measure(
   await printToTerminal(tableHead(COLUMNS));
   for (const script of options.scripts) {
     for (const clients of options.clients) {
-      const point = measurePoint(ways, script, clients, options, directory);
+      const point = measurePoint(
+        ways.filter(({ name }) => script !== "tls" || name !== "pgbouncer"),
+        script,
+        clients,
+        options,
+        directory,
+      );
       await Promise.race([interrupted, point]);
     }
   }
@@ -252,16 +267,61 @@ async function measure(
   );
 }
 
+/** The longest time in which pgbench has logged no transaction. Its fifth and sixth fields are when each ended. */
+async function longestPauseMs(directory: string): Promise<number> {
+  const endsMs = (await takeLog(directory)).map(([, , , , s = 0, us = 0]) =>
+    s * 1000 + us / 1000
+  ).sort((a, b) => a - b);
+  return endsMs.reduce(
+    (longest, endMs, at) =>
+      Math.max(longest, endMs - (endsMs[at - 1] ?? endMs)),
+    0,
+  );
+}
+
+async function measureSwitchovers(
+  cluster: PgCluster,
+  { rounds }: Options,
+): Promise<void> {
+  const { root } = cluster;
+  const port = cluster.node(1).router.readWrite;
+  await pgbench(port, ["-i", "-q", "-s", "60", "-I", "dtGvp"], root);
+  const pausesMs: number[] = [];
+  for (let round = 0; round < rounds; round++) {
+    await cluster.settled();
+    const running = pgbench(
+      port,
+      "-n -N -M prepared -c 16 -j 2 -R 1500 -T 12 -l".split(" "),
+      root,
+    );
+    await pause(systemClock(), 5000);
+    await switchOverAndSettle(cluster);
+    const tps = TPS.exec(await running)?.[1];
+    pausesMs.push(await longestPauseMs(root));
+    const [record] = await cluster.history();
+    await printToTerminal(
+      `pause ${formatFigure(pausesMs.at(-1) ?? NaN)} ms at ${
+        formatFigure(Number(tps))
+      } tps; the cluster's own gap ${record?.gap_ms} ms\n`,
+    );
+  }
+  await printToTerminal(
+    `median ${
+      formatFigure(median(pausesMs))
+    } ms; the bar is 400, the goal 200\n`,
+  );
+}
+
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
-    boolean: ["help", "idle", "failover"],
+    boolean: ["help", "idle", "failover", "switchover"],
     string: ["rounds", "seconds", "clients", "scripts", "sessions", "writers"],
     alias: { help: "h" },
     default: {
       rounds: "5",
       seconds: "3",
       clients: "1,8,32,128",
-      scripts: "select,tpcb",
+      scripts: "simple,prepared,tls,tpcb",
       sessions: "5000",
       writers: "200",
     },
@@ -273,6 +333,7 @@ function readOptions(args: string[]): Options | null {
     clients: given.clients.split(",").map(Number),
     scripts: given.scripts.split(","),
     isIdle: given.idle === true,
+    isSwitchover: given.switchover === true,
     sessions: Number(given.sessions),
     isFailover: given.failover === true,
     writers: Number(given.writers),
@@ -286,10 +347,20 @@ async function main(interrupted: Promise<never>): Promise<void> {
     return await Promise.race([interrupted, measureIdle(options.sessions)]);
   }
   await using cluster = await startPgCluster({
-    isHandWritten: true,
-    areServices: options.isFailover,
-    parameters: { max_connections: `${Math.max(300, 2 * options.writers)}` },
+    isHandWritten: options.isFailover,
+    hba: options.isFailover ? [] : ["host all postgres 127.0.0.1/32 trust"],
+    areServices: true,
+    parameters: {
+      max_connections: `${Math.max(300, 2 * options.writers)}`,
+      ...options.isSwitchover && { shared_buffers: "1GB" },
+    },
   });
+  if (options.isSwitchover) {
+    return await Promise.race([
+      interrupted,
+      measureSwitchovers(cluster, options),
+    ]);
+  }
   if (options.isFailover) {
     const measuring = measureFailover(cluster, options);
     return await Promise.race([interrupted, measuring]);
