@@ -16,6 +16,7 @@ export * from "./deadlines.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./every.ts";
+export * from "./file_limit.ts";
 export * from "./files.ts";
 export * from "./flags.ts";
 export * from "./heartbeats.ts";

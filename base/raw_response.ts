@@ -27,14 +27,16 @@ export type BeginRawResponse = (line: DuplexConnection) => RawResponse;
  * Handler info of a server that can hand over the connection. A handler can then write an endless body in small
  * chunks without web streams, which cost more than sending the chunks.
  */
-export interface RawHandlerInfo<A extends Deno.Addr = Deno.Addr>
-  extends Deno.ServeHandlerInfo<A> {
+export interface RawHandlerInfo {
+  readonly remoteAddr: Deno.Addr;
+  /** Tells the server that the request has shown a valid credential. */
+  readonly trust?: () => void;
   /** Lets `begin` write the body after the headers. The `Response` must have a null body. Absent if unsupported. */
   readonly answerRaw?: (begin: BeginRawResponse) => void;
 }
 
 /** A request handler for servers with or without raw responses. */
-export type RawHandler<A extends Deno.Addr = Deno.Addr> = (
+export type RawHandler = (
   request: Request,
-  info: RawHandlerInfo<A>,
+  info: RawHandlerInfo,
 ) => Response | Promise<Response>;

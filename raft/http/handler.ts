@@ -330,6 +330,7 @@ async function serve(
     options,
   );
   if (standing instanceof Response) return standing;
+  info.trust?.();
   if (!options.isServing()) {
     return refusalResponse("unavailable", "The node is stopping");
   }

@@ -37,7 +37,6 @@ export {
 export {
   type HandshakeRefusal,
   HandshakeRefusedError,
-  isStreamPath,
   WIRE_VERSION,
 } from "./peer_protocol.ts";
 export type { PeerStats } from "./peer_stats.ts";

@@ -103,16 +103,6 @@ export const STREAM_PATH = "/raft/v1/stream/";
 export const CALL_PATH = "/raft/v1/call/";
 /** The path prefix of downloads, whose bodies are too large for a call. */
 export const DOWNLOAD_PATH = "/raft/v1/feed/";
-/**
- * Whether a path belongs to a stream's handshake.
- *
- * @param path The path.
- * @returns True for the challenge path and for stream paths.
- */
-export function isStreamPath(path: string): boolean {
-  return path === CHALLENGE_PATH || path.startsWith(STREAM_PATH);
-}
-
 /** The protocol in `Upgrade`: frames in both directions. A node that serves it says so with each challenge. */
 export const UPGRADE_PROTOCOL = "pgraft-raft";
 /** The headers that offer, request and confirm the upgrade. */

@@ -5,7 +5,12 @@ import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
 export type RequestSource =
   | { readonly kind: "socket" }
-  | { readonly kind: "tcp"; readonly host: string };
+  | {
+    readonly kind: "tcp";
+    readonly host: string;
+    /** Told when the request has shown a valid token. */
+    readonly trust?: () => void;
+  };
 
 /** The authentication rules for TCP. */
 export interface AccessRules {
@@ -61,6 +66,7 @@ export function checkAccess(
   if (from.kind === "socket") return LOCAL_OPERATOR;
   const identity = identityOf(rules, request, from.host);
   if (identity === TRUSTED) checkBrowser(rules, route, request);
+  from.trust?.();
   if (hasRight(identity, access)) return identity;
   throw new Problem(
     "forbidden",
@@ -125,7 +131,6 @@ function checkBrowser(
   route: Pick<Route, "method" | "access" | "anyContentType">,
   request: RouteRequest,
 ): void {
-  // HTTP/2 has the host only in the URL.
   const host = request.headers.get("host") ?? new URL(request.url).host;
   if (!hosts.has(host)) {
     throw new Problem(

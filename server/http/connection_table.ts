@@ -1,33 +1,47 @@
-import type { HttpListenerLimits } from "./listener_limits.ts";
+/** The limits of an HTTP listener. A stranger is a connection that has not shown a valid credential yet. */
+export interface HttpListenerLimits {
+  /** Connections of all kinds. Each takes one file. */
+  readonly maxConnections: number;
+  /** The memory of all strangers, with their unread responses. They get at most half of the connections. */
+  readonly strangerBytes: number;
+  /** How long a connection may stay a stranger. */
+  readonly strangerMs: number;
+  /** The time limit for the first complete header, including the TLS handshake. */
+  readonly firstRequestMs: number;
+  /** How long a connection may go without a request, even if bytes arrive. */
+  readonly idleMs: number;
+  /** How long a client may leave pending output unread. */
+  readonly stallMs: number;
+  /** The interval between two checks of these limits. */
+  readonly sweepIntervalMs: number;
+}
+
+/** The default limits. */
+export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
+  maxConnections: 4096,
+  strangerBytes: 32 << 20,
+  strangerMs: Infinity,
+  firstRequestMs: 10_000,
+  idleMs: 60_000,
+  stallMs: 30_000,
+  sweepIntervalMs: 1000,
+};
+
+/** The memory of a connection with TLS and an unfinished header. */
+export const CONNECTION_BYTES = 80 << 10;
+/** One address may have this share of the strangers' memory. */
+const ADDRESS_SHARE = 0.75;
 
 /** Why the server closed a connection. */
 export type DisconnectReason =
-  /** The client sent no complete header in time. */
+  /** The client sent no complete header, or no credential, in time. */
   | "no_request"
   /** The connection had no request for too long. */
   | "idle"
   /** The client stopped reading the response. */
   | "stalled"
-  /** The table was full, and a new connection evicted this one. */
-  | "displaced"
-  /** The table was full, and every connection had an active request. */
-  | "full";
-
-/** The state needed to enforce the limits on one connection. */
-export interface HttpConnection {
-  /** The caller's address. */
-  readonly host: string;
-  readonly sinceMs: number;
-  hasSentRequest: boolean;
-  /** The number of active requests. */
-  active: number;
-  /** When the connection last became idle. */
-  idleSinceMs: number;
-  /** When the client stopped reading; null while it reads. */
-  stalledSinceMs: number | null;
-  /** Ends the connection. */
-  readonly cut: () => void;
-}
+  /** There was no room, and its address had the most. */
+  | "displaced";
 
 /** A listener's current connections and its cumulative disconnects. */
 export interface HttpListenerStats {
@@ -35,146 +49,174 @@ export interface HttpListenerStats {
   readonly cuts: Readonly<Record<DisconnectReason, number>>;
 }
 
-/** The connections of an HTTP listener. */
-export interface ConnectionTable {
-  readonly connections: Set<HttpConnection>;
-  readonly limits: HttpListenerLimits;
-  readonly cuts: Record<DisconnectReason, number>;
+/** The state needed to enforce the limits on one connection. */
+export interface HttpConnection {
+  /** The caller's address. */
+  readonly host: string;
+  readonly sinceMs: number;
+  readonly close: () => void;
+  /** The number of active requests. */
+  active: number;
+  /** When its last request ended; null before the first. */
+  idleSinceMs: number | null;
+  /** When the client stopped reading; null while it reads. */
+  stalledSinceMs: number | null;
 }
 
-/** Creates an empty connection table. */
-export function createConnectionTable(
-  limits: HttpListenerLimits,
-): ConnectionTable {
-  const cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, full: 0 };
-  return { connections: new Set(), limits, cuts };
-}
+/** Connections with a weight each, by address. */
+class Pool {
+  readonly #hosts = new Map<
+    string,
+    { weight: number; readonly members: Set<HttpConnection> }
+  >();
+  readonly weights = new Map<HttpConnection, number>();
+  total = 0;
 
-/**
- * Adds a connection. A full table evicts the connection that has waited longest for its first request, or else the
- * one that has been idle longest. So silent connections cannot lock clients out.
- *
- * @param table The connection table.
- * @param nowMs The time.
- * @param cut Ends the connection.
- * @param host The caller's address.
- * @returns The connection; null if there was no room and it was closed.
- */
-export function addConnection(
-  table: ConnectionTable,
-  nowMs: number,
-  cut: () => void,
-  host: string,
-): HttpConnection | null {
-  if (table.connections.size >= table.limits.maxConnections) {
-    const connection = displacedBy(host, table);
-    if (connection === null) {
-      table.cuts.full += 1;
-      cut();
-      return null;
+  weightOf(host: string): number {
+    return this.#hosts.get(host)?.weight ?? 0;
+  }
+
+  /** Adds a connection, or changes its weight by this much. One without weight leaves. */
+  add(connection: HttpConnection, weight: number): void {
+    const host = this.#hosts.get(connection.host) ??
+      { weight: 0, members: new Set() };
+    const own = (this.weights.get(connection) ?? 0) + weight;
+    this.total += weight;
+    host.weight += weight;
+    this.weights.set(connection, own);
+    this.#hosts.set(connection.host, host);
+    host.members.add(connection);
+    if (own > 0) return;
+    this.weights.delete(connection);
+    host.members.delete(connection);
+    if (host.members.size === 0) this.#hosts.delete(connection.host);
+  }
+
+  delete(connection: HttpConnection): boolean {
+    const weight = this.weights.get(connection);
+    if (weight !== undefined) this.add(connection, -weight);
+    return weight !== undefined;
+  }
+
+  /** The oldest connection of the address with the highest rank, if possible one without an active request. */
+  victim(
+    rank: (host: string, weight: number) => number,
+  ): HttpConnection | undefined {
+    let [highest, members] = [-Infinity, new Set<HttpConnection>()];
+    for (const [host, one] of this.#hosts) {
+      const own = rank(host, one.weight);
+      if (own > highest) [highest, members] = [own, one.members];
     }
-    disconnect(table, connection, "displaced");
-  }
-  const connection: HttpConnection = {
-    host,
-    sinceMs: nowMs,
-    hasSentRequest: false,
-    active: 0,
-    idleSinceMs: nowMs,
-    stalledSinceMs: null,
-    cut,
-  };
-  table.connections.add(connection);
-  return connection;
-}
-
-/** Records the start of a request. */
-export function noteRequestStarted(connection: HttpConnection): void {
-  connection.hasSentRequest = true;
-  connection.active += 1;
-}
-
-/** Records that a request was answered or its client disconnected. */
-export function noteRequestFinished(
-  connection: HttpConnection,
-  nowMs: number,
-): void {
-  connection.active -= 1;
-  if (connection.active === 0) connection.idleSinceMs = nowMs;
-}
-
-/** Closes the connections that have exceeded a time limit. */
-export function closeExpiredConnections(
-  table: ConnectionTable,
-  nowMs: number,
-): void {
-  for (const connection of table.connections) {
-    const reason = exceededLimit(connection, table.limits, nowMs);
-    if (reason !== null) disconnect(table, connection, reason);
+    const isWaiting = ({ active, stalledSinceMs }: HttpConnection): boolean =>
+      active === 0 || stalledSinceMs !== null;
+    return members.values().find(isWaiting) ?? members.values().next().value;
   }
 }
 
-function exceededLimit(
-  { sinceMs, hasSentRequest, active, idleSinceMs, stalledSinceMs }:
-    HttpConnection,
-  { firstRequestMs, idleMs, stallMs }: HttpListenerLimits,
-  nowMs: number,
-): DisconnectReason | null {
-  if (stalledSinceMs !== null && nowMs - stalledSinceMs > stallMs) {
-    return "stalled";
-  }
-  if (!hasSentRequest) {
-    return nowMs - sinceMs > firstRequestMs ? "no_request" : null;
-  }
-  return active === 0 && nowMs - idleSinceMs > idleMs ? "idle" : null;
-}
+/** The connections of an HTTP listener. Strangers displace only strangers, so a flood costs no client that was there. */
+export class ConnectionTable {
+  readonly #limits: HttpListenerLimits;
+  readonly #strangers = new Pool();
+  readonly #trusted = new Pool();
+  readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0 };
+  readonly #maxStrangerBytes: number;
+  readonly #maxTrusted: number;
 
-/**
- * An address with more than half of all places displaces only its own connections. It loses one to any other
- * address, if need be one with a request under way.
- */
-function displacedBy(
-  host: string,
-  { connections }: ConnectionTable,
-): HttpConnection | null {
-  const crowd = majorityOf(connections);
-  const last = crowd.at(-1) ?? null;
-  if (last?.host === host) return evictionCandidate(crowd);
-  return evictionCandidate(crowd) ?? evictionCandidate(connections) ?? last;
-}
-
-/** Returns the connections of the address that has more than half of all, by Boyer and Moore's vote. */
-function majorityOf(guests: ReadonlySet<HttpConnection>): HttpConnection[] {
-  let candidate = "";
-  let lead = 0;
-  for (const { host } of guests) {
-    if (lead === 0) candidate = host;
-    lead += host === candidate ? 1 : -1;
+  constructor(limits: HttpListenerLimits) {
+    this.#limits = limits;
+    const places = Math.floor(
+      Math.min(
+        limits.maxConnections / 2,
+        limits.strangerBytes / CONNECTION_BYTES,
+      ),
+    );
+    this.#maxStrangerBytes = places * CONNECTION_BYTES;
+    this.#maxTrusted = limits.maxConnections - places;
   }
-  const own = [...guests].filter(({ host }) => host === candidate);
-  return 2 * own.length > guests.size ? own : [];
-}
 
-/** The set is in order of arrival. */
-function evictionCandidate(
-  guests: Iterable<HttpConnection>,
-): HttpConnection | null {
-  let idlest: HttpConnection | null = null;
-  for (const connection of guests) {
-    if (!connection.hasSentRequest) return connection;
-    if (connection.active > 0) continue;
-    if (idlest && idlest.idleSinceMs <= connection.idleSinceMs) continue;
-    idlest = connection;
+  all(): HttpConnection[] {
+    return [...this.#strangers.weights.keys(), ...this.#trusted.weights.keys()];
   }
-  return idlest;
-}
 
-function disconnect(
-  table: ConnectionTable,
-  connection: HttpConnection,
-  reason: DisconnectReason,
-): void {
-  table.cuts[reason] += 1;
-  table.connections.delete(connection);
-  connection.cut();
+  stats(): HttpListenerStats {
+    return {
+      connections: this.#strangers.weights.size + this.#trusted.total,
+      cuts: this.#cuts,
+    };
+  }
+
+  /** Adds a stranger, and makes room for it. */
+  add(host: string, nowMs: number, close: () => void): HttpConnection {
+    const connection = {
+      host,
+      sinceMs: nowMs,
+      close,
+      active: 0,
+      idleSinceMs: null,
+      stalledSinceMs: null,
+    };
+    this.#strangers.add(connection, CONNECTION_BYTES);
+    this.#displaceStrangers(host);
+    return connection;
+  }
+
+  /** Counts bytes that wait for a stranger. A negative number releases them. */
+  hold(connection: HttpConnection, bytes: number): void {
+    if (!this.#strangers.weights.has(connection)) return;
+    this.#strangers.add(connection, bytes);
+    this.#displaceStrangers(connection.host);
+  }
+
+  /** Records that a connection has shown a valid credential. */
+  trust(connection: HttpConnection): void {
+    if (!this.#strangers.delete(connection)) return;
+    this.#trusted.add(connection, 1);
+    if (this.#trusted.total <= this.#maxTrusted) return;
+    this.#cut(this.#trusted.victim((_, weight) => weight), "displaced");
+  }
+
+  delete(connection: HttpConnection): void {
+    if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
+  }
+
+  /** Closes the connections that have exceeded a time limit. */
+  closeExpired(nowMs: number): void {
+    const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
+    for (const connection of this.all()) {
+      const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
+      const isNew = active === 0 && idleSinceMs === null;
+      const limitMs = Math.min(
+        isNew ? firstRequestMs : Infinity,
+        this.#strangers.weights.has(connection) ? strangerMs : Infinity,
+      );
+      if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) {
+        this.#cut(connection, "stalled");
+      } else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
+      else if (active === 0 && nowMs - (idleSinceMs ?? nowMs) > idleMs) {
+        this.#cut(connection, "idle");
+      }
+    }
+  }
+
+  /** An address that also has trusted connections comes last, so that many small addresses can't keep a member out. */
+  #displaceStrangers(grown: string): void {
+    const [strangers, max] = [this.#strangers, this.#maxStrangerBytes];
+    while (strangers.weightOf(grown) > ADDRESS_SHARE * max) {
+      this.#cut(strangers.victim((host) => +(host === grown)), "displaced");
+    }
+    while (strangers.total > max) {
+      const rank = (host: string, bytes: number): number =>
+        this.#trusted.weightOf(host) > 0 && bytes < max / 4
+          ? bytes - max
+          : bytes;
+      this.#cut(strangers.victim(rank), "displaced");
+    }
+  }
+
+  #cut(connection: HttpConnection | undefined, reason: DisconnectReason): void {
+    if (!connection) return;
+    this.#cuts[reason] += 1;
+    this.delete(connection);
+    connection.close();
+  }
 }

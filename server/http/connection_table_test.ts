@@ -1,139 +1,106 @@
 import { assertEquals } from "@std/assert";
 import {
-  addConnection,
-  closeExpiredConnections,
-  type ConnectionTable,
-  createConnectionTable,
-  noteRequestFinished,
-  noteRequestStarted,
+  CONNECTION_BYTES,
+  ConnectionTable,
+  HTTP_LISTENER_LIMITS,
+  type HttpConnection,
 } from "./connection_table.ts";
-import { HTTP_LISTENER_LIMITS } from "./listener_limits.ts";
 
-const LIMITS = {
-  ...HTTP_LISTENER_LIMITS,
-  maxConnections: 2,
-  firstRequestMs: 10,
-  idleMs: 60,
-  stallMs: 30,
-};
-
-/** Takes a connection in under a name; `gone` gets the names of those that were cut. */
-function enter(
-  table: ConnectionTable,
-  gone: string[],
-  name: string,
-  atMs: number,
-  host = "10.0.0.1",
-): ReturnType<typeof addConnection> {
-  return addConnection(table, atMs, () => gone.push(name), host);
+/** A table with eight places for strangers and eight for others. A name's letter is its address. */
+function createTable(): {
+  table: ConnectionTable;
+  gone: string[];
+  enter(name: string): HttpConnection;
+} {
+  const table = new ConnectionTable({
+    ...HTTP_LISTENER_LIMITS,
+    maxConnections: 16,
+    firstRequestMs: 10,
+    stallMs: 30,
+    strangerMs: 50,
+    idleMs: 60,
+  });
+  const gone: string[] = [];
+  return {
+    table,
+    gone,
+    enter: (name) => table.add(name.charAt(0), 0, () => gone.push(name)),
+  };
 }
 
-type Happening = "ask" | "answer" | "stall" | "move";
-
-/** When what happens to one connection, and when a sweep cuts it. */
-const CASES: [
-  what: string,
-  happens: readonly (readonly [atMs: number, what: Happening])[],
-  lastMs: number,
-  reason: string,
-][] = [
-  ["never asks", [], 10, "no_request"],
-  ["has asked and is answered", [[5, "ask"], [8, "answer"]], 68, "idle"],
-  [
-    "asks again before it is idle for long",
-    [[5, "ask"], [8, "answer"], [60, "ask"], [61, "answer"]],
-    121,
-    "idle",
-  ],
-  [
-    "has one request answered and one under way, until that is too",
-    [[5, "ask"], [6, "ask"], [7, "answer"], [500, "answer"]],
-    560,
-    "idle",
-  ],
-  ["asks and takes nothing", [[5, "ask"], [9, "stall"]], 39, "stalled"],
-  [
-    "takes nothing, then something, then nothing",
-    [[5, "ask"], [9, "stall"], [35, "move"], [100, "stall"]],
-    130,
-    "stalled",
-  ],
-];
-
-for (const [what, happens, lastMs, reason] of CASES) {
-  Deno.test(`a connection that ${what} is cut after ${lastMs} ms, not before`, () => {
-    const table = createConnectionTable(LIMITS);
-    const gone: string[] = [];
-    const connection = enter(table, gone, "it", 0);
-    if (!connection) throw new Error("There was a place");
-    let at = 0;
-    for (let nowMs = 0; nowMs <= lastMs; nowMs++) {
-      for (; happens[at]?.[0] === nowMs; at++) {
-        const what = happens[at]?.[1];
-        if (what === "ask") noteRequestStarted(connection);
-        else if (what === "answer") noteRequestFinished(connection, nowMs);
-        else connection.stalledSinceMs = what === "stall" ? nowMs : null;
-      }
-      closeExpiredConnections(table, nowMs);
+for (
+  const [what, names, expected] of [
+    [
+      "one address gets three quarters of the strangers' places",
+      "a1 a2 a3 a4 a5 a6 a7",
+      "a1",
+    ],
+    [
+      "the address with the most strangers loses its oldest",
+      "b1 a1 a2 a3 c1 d1 e1 f1 g1",
+      "a1",
+    ],
+    [
+      "a flood displaces no client with a token",
+      "A1 A2 a1 a2 a3 a4 a5 a6 a7",
+      "a1",
+    ],
+    [
+      "many small addresses do not displace a member's new connection",
+      "A1 a2 b1 c1 d1 e1 f1 g1 h1 i1",
+      "b1",
+    ],
+    [
+      "the address with the most tokens' connections loses one to another",
+      "B1 A1 A2 A3 A4 A5 A6 A7 C1",
+      "a1",
+    ],
+  ] as const
+) {
+  Deno.test(what, () => {
+    const { table, gone, enter } = createTable();
+    for (const name of names.split(" ")) {
+      const connection = enter(name.toLowerCase());
+      if (/^[A-Z]/.test(name)) table.trust(connection);
     }
-    assertEquals(gone, []);
-    closeExpiredConnections(table, lastMs + 1);
-    assertEquals(gone, ["it"]);
-    const cut = Object.entries(table.cuts).filter(([, count]) => count > 0);
-    assertEquals(cut, [[reason, 1]]);
+    assertEquals(gone.join(" "), expected);
+    assertEquals(table.stats().connections, names.split(" ").length - 1);
   });
 }
 
-Deno.test("a connection with a request under way is never cut for its time", () => {
-  const table = createConnectionTable(LIMITS);
-  const gone: string[] = [];
-  const connection = enter(table, gone, "watcher", 0);
-  if (!connection) throw new Error("There was a place");
-  noteRequestStarted(connection);
-  closeExpiredConnections(table, 1e9);
+Deno.test("unread responses count against the strangers' memory until they are released", () => {
+  const { table, gone, enter } = createTable();
+  const [first, second] = [enter("a1"), enter("b1")];
+  table.hold(first, 4 * CONNECTION_BYTES);
+  table.hold(first, -4 * CONNECTION_BYTES);
+  table.hold(second, 4 * CONNECTION_BYTES);
   assertEquals(gone, []);
+  table.hold(first, 3 * CONNECTION_BYTES);
+  assertEquals(gone, ["b1"]);
 });
 
-Deno.test("when all places are taken, whoever has asked nothing goes first, then the idlest, then nobody", () => {
-  const table = createConnectionTable(LIMITS);
-  const gone: string[] = [];
-  const busy = enter(table, gone, "busy", 0);
-  enter(table, gone, "silent", 1);
-  if (!busy) throw new Error("There was a place");
-  noteRequestStarted(busy);
-
-  const idle = enter(table, gone, "idle", 2);
-  assertEquals(gone, ["silent"]);
-  if (!idle) throw new Error("There was a place");
-  noteRequestStarted(idle);
-  noteRequestFinished(idle, 3);
-
-  const last = enter(table, gone, "last", 4);
-  assertEquals(gone, ["silent", "idle"]);
-  if (!last) throw new Error("There was a place");
-  noteRequestStarted(last);
-
-  assertEquals(enter(table, gone, "late", 5), null);
-  assertEquals(gone, ["silent", "idle", "late"]);
-  assertEquals(
-    [table.connections.size, table.cuts.displaced, table.cuts.full],
-    [
-      2,
-      2,
-      1,
-    ],
-  );
-});
-
-Deno.test("an address that keeps all places busy loses one to another address, and can't take it back", () => {
-  const table = createConnectionTable({ ...LIMITS, maxConnections: 4 });
-  const gone: string[] = [];
-  for (const name of ["a", "b", "c", "d"]) {
-    const connection = enter(table, gone, name, 0, "10.9.9.9");
-    if (connection) noteRequestStarted(connection);
+Deno.test("each time limit ends only its kind of connection", () => {
+  const { table, gone, enter } = createTable();
+  enter("silent");
+  enter("stranger").active = 1;
+  for (
+    const [name, state] of Object.entries({
+      stalled: { active: 1, stalledSinceMs: 0 },
+      idle: { idleSinceMs: 0 },
+      watching: { active: 1 },
+    })
+  ) {
+    table.trust(Object.assign(enter(name), state));
   }
-  enter(table, gone, "balancer", 1);
-  assertEquals(gone, ["d"]);
-  enter(table, gone, "e", 2, "10.9.9.9");
-  assertEquals(gone, ["d", "e"]);
+  const goneAt = (
+    nowMs: number,
+  ): string[] => (table.closeExpired(nowMs), gone.splice(0));
+  assertEquals([10, 11, 31, 51, 61, 1000].map(goneAt), [
+    [],
+    ["silent"],
+    ["stalled"],
+    ["stranger"],
+    ["idle"],
+    [],
+  ]);
 });

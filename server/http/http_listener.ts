@@ -1,386 +1,301 @@
+import http from "node:http";
 import net from "node:net";
-import type tls from "node:tls";
+import tls from "node:tls";
 import {
+  type BeginRawResponse,
   type Clock,
   formatHostPort,
   type HostPort,
-  invariant,
   messageOf,
-  type RawHandler,
   type Timer,
 } from "../../base/mod.ts";
 import {
-  addConnection,
-  closeExpiredConnections,
-  type ConnectionTable,
-  createConnectionTable,
+  ConnectionTable,
   type HttpConnection,
+  type HttpListenerLimits,
   type HttpListenerStats,
-  noteRequestFinished,
-  noteRequestStarted,
 } from "./connection_table.ts";
-import { serveDirectRequests } from "./direct_requests.ts";
-import type { HttpListenerLimits } from "./listener_limits.ts";
-import { serveShortRequests, type ShortRoutes } from "./short_connection.ts";
-import {
-  createTlsTerminator,
-  type TlsSource,
-  type TlsTerminator,
-} from "./tls_terminator.ts";
+import { IncomingRequest, pipeBody, writeRawBody } from "./exchange.ts";
+import type { RouteRequest } from "./route.ts";
+import type { TlsSource } from "./tls_store.ts";
 
-/** The options of {@linkcode openHttpListener}. */
-export interface HttpListenerOptions {
-  /** The listen address; port 0 picks a free port. */
-  readonly where: HostPort;
-  readonly handler: RawHandler<Deno.NetAddr>;
-  readonly limits: HttpListenerLimits;
-  readonly clock: Clock;
-  /** Null for a plaintext listener. */
-  readonly tls: TlsSource | null;
-  /** Whether plaintext clients are accepted in addition to TLS clients. */
-  readonly clearToo: boolean;
-  /** Called with the reason when a TLS handshake fails. */
-  readonly onTlsFailure: (why: string) => void;
-  /**
-   * Whether a GET of a path bypasses the inner server. This is for long-lived streams: they save a hop, and only
-   * `close()` ends them.
-   *
-   * @default {no path}
-   */
-  readonly isDirect?: (path: string) => boolean;
-  /**
-   * Frequent requests with a body that bypass the inner server, within the same limits. Not together with `isDirect`.
-   *
-   * @default {none}
-   */
-  readonly shortRoutes?: ShortRoutes;
+/** What a handler knows of its connection. */
+export interface HttpClient {
+  /** Its address; empty on a Unix socket. */
+  readonly host: string;
+  /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
+  trust(): void;
+  /** Lets `begin` write the body after the headers. The `Response` must have a null body. */
+  answerRaw(begin: BeginRawResponse): void;
 }
 
-/** An HTTP server with connection limits and optional TLS. */
-export interface HttpListener {
-  readonly address: HostPort;
-  stats(): HttpListenerStats;
-  /** Stops accepting connections and requests, and waits for the active requests. */
-  shutdown(): Promise<void>;
-  /** Closes all connections at once. */
-  close(): Promise<void>;
+/** The options of {@linkcode HttpListener.open}. */
+export interface HttpListenerOptions {
+  /** An address, where port 0 picks a free port, or the path of a Unix socket. */
+  readonly where: HostPort | string;
+  /** A response with a `content-length` is sent whole, and any other is streamed. */
+  readonly handler: (
+    request: RouteRequest,
+    client: HttpClient,
+  ) => Response | Promise<Response>;
+  readonly limits: HttpListenerLimits;
+  readonly clock: Clock;
+  /** Without it, the listener speaks in clear. */
+  readonly tls?: {
+    readonly source: TlsSource;
+    /** Whether clients without TLS are accepted too. */
+    readonly isOptional: boolean;
+    readonly onFailure: (why: string) => void;
+  } | null;
+  /** Whether the handler may switch protocols. Otherwise a request for that is served like any other. */
+  readonly upgrades?: boolean;
 }
 
 /** The first byte of a TLS handshake record. No HTTP request starts with it. */
 const TLS_HANDSHAKE = 0x16;
-const INNER_HOST = "127.0.0.1";
-
-/** A connection, from the accept to its end. */
-interface AcceptedClient {
-  readonly remote: Deno.NetAddr;
-  readonly guest: HttpConnection;
-}
-
-interface HttpListenerState {
-  readonly options: HttpListenerOptions;
-  readonly table: ConnectionTable;
-  /** The clients, by the source port that the inner server sees. */
-  readonly byInnerPort: Map<number, AcceptedClient>;
-  /** The clients in a TLS handshake, by their remote and local address. */
-  readonly handshakes: Map<string, AcceptedClient>;
-  /** For each connection that the inner server does not have, a function that closes it after its current request. */
-  readonly finishers: Set<() => void>;
-  readonly inner: Deno.HttpServer<Deno.NetAddr>;
-  readonly innerAbort: AbortController;
-  readonly outer: net.Server;
-  readonly terminator: TlsTerminator | null;
-  timer: Timer | null;
-  closing: Promise<void> | null;
-  /** Whether the inner server is shutting down. Deno throws if it is aborted then. */
-  isShut: boolean;
-  /** Called when the last connection has closed. */
-  onEmpty: () => void;
-}
+const MAX_HEADER_BYTES = 16 << 10;
+/** A client with more unanswered requests on one connection is disconnected. */
+const MAX_PIPELINED = 4;
+const SWITCHING_PROTOCOLS = 101;
 
 /**
- * Listens, enforces connection limits, terminates TLS, and proxies to an inner server on loopback. `Deno.serve` alone
- * has no limits, cannot request client certificates and cannot reload its certificate.
- *
- * @param options The address, the handler and the limits.
- * @returns The running listener.
- * @throws {Error} If the port cannot be bound.
+ * An HTTP/1.1 server with limits. `Deno.serve` has none, can't refuse HTTP/2, ask for a client's certificate or reload
+ * its own, and ends the process when it runs out of files.
  */
-export async function openHttpListener(
-  options: HttpListenerOptions,
-): Promise<HttpListener> {
-  const state = createState(options);
-  try {
-    await listen(state.outer, options.where);
-  } catch (error) {
-    await close(state);
-    throw error;
+export class HttpListener {
+  readonly #options: HttpListenerOptions;
+  readonly #table: ConnectionTable;
+  readonly #server = net.createServer(
+    { noDelay: true },
+    (raw) => this.#accept(raw),
+  );
+  /** It only parses, and does not listen. The table has the time limits. */
+  readonly #parser = http.createServer({
+    maxHeaderSize: MAX_HEADER_BYTES,
+    keepAliveTimeout: 0,
+  });
+  readonly #connections = new WeakMap<net.Socket, HttpConnection>();
+  #context: tls.SecureContext | null = null;
+  #unwatch = (): void => {};
+  #timer: Timer | null = null;
+  /** Null until a shutdown. */
+  #emptied: PromiseWithResolvers<void> | null = null;
+  #port = 0;
+
+  private constructor(options: HttpListenerOptions) {
+    this.#options = options;
+    this.#table = new ConnectionTable(options.limits);
+    // Deno keeps a connection alive only if its server listens.
+    Object.defineProperty(this.#parser, "listening", { value: true });
+    this.#parser.on("request", (message, out) => this.#serve(message, out));
+    if (!options.upgrades) return;
+    this.#parser.on("upgrade", (message, _socket, early) => {
+      if (early.length > 0) message.socket.destroy();
+      else this.#serve(message, null);
+    });
   }
-  scheduleSweep(state);
-  const { table, outer, inner } = state;
-  const { host } = options.where;
-  return {
-    address: { host, port: portOf(outer) },
-    stats: () => ({ connections: table.connections.size, cuts: table.cuts }),
-    async shutdown(): Promise<void> {
-      state.isShut = true;
-      outer.close();
-      for (const finish of state.finishers) finish();
-      await inner.shutdown();
-      // Responses may still be passing through the proxy.
-      await whenEmpty(state);
-      await close(state);
-    },
-    close: () => close(state),
-  };
-}
 
-function createState(options: HttpListenerOptions): HttpListenerState {
-  const innerAbort = new AbortController();
-  const { signal } = innerAbort;
-  const state: HttpListenerState = {
-    options,
-    table: createConnectionTable(options.limits),
-    byInnerPort: new Map(),
-    handshakes: new Map(),
-    finishers: new Set(),
-    innerAbort,
-    inner: Deno.serve(
-      { hostname: INNER_HOST, port: 0, signal, onListen: () => {} },
-      (request, info) => handleInnerRequest(state, request, info),
-    ),
-    outer: net.createServer(
-      { noDelay: true, allowHalfOpen: true },
-      (raw) => acceptConnection(state, raw),
-    ),
-    terminator: options.tls === null
-      ? null
-      : createTlsTerminator(options.tls, options.limits.firstRequestMs, {
-        open: (socket) => openSecure(state, socket),
-        failed: options.onTlsFailure,
-      }),
-    timer: null,
-    closing: null,
-    isShut: false,
-    onEmpty: () => {},
-  };
-  return state;
-}
+  /** @throws {Error} If it can't listen. */
+  static async open(options: HttpListenerOptions): Promise<HttpListener> {
+    const listener = new HttpListener(options);
+    await listener.#listen();
+    return listener;
+  }
 
-function listen(
-  outer: net.Server,
-  { host, port }: HostPort,
-): Promise<void> {
-  const { promise, resolve, reject } = Promise.withResolvers<void>();
-  outer.once("listening", resolve);
-  outer.once("error", (error) => {
-    const where = formatHostPort({ host, port });
-    reject(
-      new Error(`Can't listen at ${where}: ${messageOf(error)}`, {
-        cause: error,
-      }),
+  get address(): HostPort {
+    const { where } = this.#options;
+    return {
+      host: typeof where === "string" ? "" : where.host,
+      port: this.#port,
+    };
+  }
+
+  stats(): HttpListenerStats {
+    return this.#table.stats();
+  }
+
+  /** Stops accepting connections and requests, and waits until the active requests are answered. */
+  async shutdown(): Promise<void> {
+    this.#emptied ??= Promise.withResolvers();
+    this.#server.close();
+    for (const connection of this.#table.all()) {
+      if (connection.active === 0) connection.close();
+    }
+    if (this.stats().connections > 0) await this.#emptied.promise;
+    this.close();
+  }
+
+  /** Closes all connections at once. */
+  close(): void {
+    this.#timer?.cancel();
+    this.#unwatch();
+    this.#server.close();
+    for (const connection of this.#table.all()) connection.close();
+  }
+
+  async #listen(): Promise<void> {
+    const { where, tls } = this.#options;
+    const { promise, resolve, reject } = Promise.withResolvers<void>();
+    const place = typeof where === "string"
+      ? `the socket ${where}`
+      : formatHostPort(where);
+    // Later errors are failed accepts, as when files run out. They cost only that connection.
+    this.#server.on(
+      "error",
+      (cause) =>
+        reject(
+          new Error(`Can't listen at ${place}: ${messageOf(cause)}`, { cause }),
+        ),
     );
-  });
-  outer.listen(port, host);
-  return promise;
-}
-
-function portOf(outer: net.Server): number {
-  const address = outer.address();
-  invariant(
-    address !== null && typeof address === "object",
-    "a server that listens has a port",
-  );
-  return address.port;
-}
-
-function scheduleSweep(state: HttpListenerState): void {
-  const { clock, limits } = state.options;
-  state.timer = clock.after(limits.sweepIntervalMs, () => {
-    closeExpiredConnections(state.table, clock.nowMs());
-    scheduleSweep(state);
-  });
-}
-
-function close(state: HttpListenerState): Promise<void> {
-  state.closing ??= closeAll(state);
-  return state.closing;
-}
-
-async function whenEmpty(state: HttpListenerState): Promise<void> {
-  if (state.table.connections.size === 0) return;
-  const { promise, resolve } = Promise.withResolvers<void>();
-  state.onEmpty = resolve;
-  await promise;
-}
-
-async function closeAll(
-  { timer, terminator, outer, table, inner, innerAbort, isShut }:
-    HttpListenerState,
-): Promise<void> {
-  timer?.cancel();
-  terminator?.close();
-  outer.close();
-  for (const connection of table.connections) connection.cut();
-  if (!isShut) innerAbort.abort();
-  await inner.finished;
-}
-
-function handleInnerRequest(
-  { byInnerPort, options: { handler, clock } }: HttpListenerState,
-  request: Request,
-  { remoteAddr, completed }: Deno.ServeHandlerInfo<Deno.NetAddr>,
-): Response | Promise<Response> {
-  // A client on another local address could use the same source port, and so bypass limits and certificates.
-  const client = remoteAddr.hostname === INNER_HOST
-    ? byInnerPort.get(remoteAddr.port)
-    : undefined;
-  if (!client) return new Response(null, { status: 403 });
-  const { guest: connection, remote } = client;
-  noteRequestStarted(connection);
-  const end = (): void => noteRequestFinished(connection, clock.nowMs());
-  completed.then(end, end);
-  return handler(request, { remoteAddr: remote, completed });
-}
-
-function acceptConnection(state: HttpListenerState, raw: net.Socket): void {
-  const { table, terminator, handshakes, options } = state;
-  const cut = (): void => void raw.destroy();
-  raw.on("error", cut);
-  const remote = remoteOf(raw);
-  const connection = addConnection(
-    table,
-    options.clock.nowMs(),
-    cut,
-    remote.hostname,
-  );
-  if (!connection) return;
-  const client = { remote, guest: connection };
-  const ends = addressPairOf(raw);
-  raw.once("close", () => {
-    table.connections.delete(connection);
-    handshakes.delete(ends);
-    if (table.connections.size === 0) state.onEmpty();
-  });
-  if (!terminator) return serveConnection(state, client, raw);
-  handshakes.set(ends, client);
-  if (!options.clearToo) return terminator.accept(raw);
-  raw.once("data", (first: Uint8Array) => {
-    raw.pause();
-    raw.unshift(first);
-    if (first[0] === TLS_HANDSHAKE) return terminator.accept(raw);
-    handshakes.delete(ends);
-    serveConnection(state, client, raw);
-    raw.resume();
-  });
-}
-
-function openSecure(state: HttpListenerState, socket: tls.TLSSocket): void {
-  const ends = addressPairOf(socket);
-  const client = state.handshakes.get(ends);
-  state.handshakes.delete(ends);
-  // The connection was closed during the last step of its handshake.
-  if (!client) return void socket.destroy();
-  socket.on("error", () => socket.destroy());
-  socket.setNoDelay(true);
-  serveConnection(state, client, socket);
-}
-
-/** Identifies a connection. A TLS socket exposes its addresses, but not the underlying socket. */
-function addressPairOf(
-  { remoteAddress, remotePort, localAddress, localPort }: net.Socket,
-): string {
-  return `${remoteAddress} ${remotePort} ${localAddress} ${localPort}`;
-}
-
-function remoteOf({ remoteAddress, remotePort }: net.Socket): Deno.NetAddr {
-  return {
-    transport: "tcp",
-    hostname: remoteAddress ?? "",
-    port: remotePort ?? 0,
-  };
-}
-
-function serveConnection(
-  state: HttpListenerState,
-  client: AcceptedClient,
-  socket: net.Socket,
-): void {
-  const { isDirect, shortRoutes, handler, clock } = state.options;
-  if (shortRoutes !== undefined && !state.isShut) {
-    return serveShort(state, client, socket, shortRoutes);
+    this.#server.listen(
+      typeof where === "string" ? { path: where } : where,
+      resolve,
+    );
+    await promise;
+    const address = this.#server.address();
+    this.#port = typeof address === "object" ? address?.port ?? 0 : 0;
+    if (tls) this.#unwatch = tls.source.onChange(() => this.#context = null);
+    this.#sweep();
   }
-  const passOn = (): void => proxyToInner(state, client, socket);
-  if (isDirect === undefined) return passOn();
-  serveDirectRequests({ ...client, socket, handler, clock, isDirect, passOn });
+
+  #sweep(): void {
+    const { clock, limits } = this.#options;
+    this.#table.closeExpired(clock.nowMs());
+    this.#timer = clock.after(limits.sweepIntervalMs, () => this.#sweep());
+  }
+
+  #accept(raw: net.Socket): void {
+    const { clock, tls } = this.#options;
+    let socket = raw;
+    const close = (): void => {
+      socket.destroy();
+      raw.destroy();
+    };
+    raw.on("error", close).once("close", () => {
+      close();
+      this.#table.delete(connection);
+      if (this.stats().connections === 0) this.#emptied?.resolve();
+    });
+    const connection = this.#table.add(
+      raw.remoteAddress ?? "",
+      clock.nowMs(),
+      close,
+    );
+    const parse = (): void => {
+      this.#connections.set(socket, connection);
+      this.#parser.emit("connection", socket);
+    };
+    if (!tls) return parse();
+    // A connection that says nothing gets no TLS state.
+    raw.once("data", (first: Uint8Array) => {
+      raw.pause().unshift(first);
+      if (first[0] !== TLS_HANDSHAKE && tls.isOptional) {
+        parse();
+        raw.resume();
+      } else socket = this.#secure(raw, tls, parse).once("close", close);
+    });
+  }
+
+  #secure(
+    raw: net.Socket,
+    { source, onFailure }: NonNullable<HttpListenerOptions["tls"]>,
+    onSecure: () => void,
+  ): net.Socket {
+    const { cert, key, ca } = source.current();
+    this.#context ??= tls.createSecureContext({
+      cert,
+      key,
+      minVersion: "TLSv1.2",
+      ...ca === null ? {} : { ca },
+    });
+    const socket = new tls.TLSSocket(raw, {
+      isServer: true,
+      secureContext: this.#context,
+      requestCert: source.asksCallers,
+      rejectUnauthorized: source.asksCallers,
+      ALPNProtocols: ["http/1.1"],
+    });
+    const fail = (error: Error): void => {
+      onFailure(messageOf(error));
+      socket.destroy();
+    };
+    return socket.on("error", fail).once("secure", () => {
+      socket.off("error", fail).on("error", () => socket.destroy());
+      socket.setNoDelay(true);
+      onSecure();
+    });
+  }
+
+  /** `out` is null for a request to switch protocols, whose socket the parser has given up. */
+  #serve(message: http.IncomingMessage, out: http.ServerResponse | null): void {
+    const { socket } = message;
+    const connection = this.#connections.get(socket);
+    if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
+      return void socket.destroy();
+    }
+    this.#respond(message, out, connection).catch(() => socket.destroy());
+  }
+
+  async #respond(
+    message: http.IncomingMessage,
+    out: http.ServerResponse | null,
+    connection: HttpConnection,
+  ): Promise<void> {
+    const { handler, clock } = this.#options;
+    const { socket } = message;
+    const request = new IncomingRequest(message);
+    let heldBytes = 0;
+    const finish = (): void => {
+      socket.off("close", abort);
+      connection.active -= 1;
+      connection.idleSinceMs = clock.nowMs();
+      connection.stalledSinceMs = null;
+      this.#table.hold(connection, -heldBytes);
+      if (this.#emptied) socket.destroySoon();
+    };
+    const abort = (): void => request.abort();
+    connection.active += 1;
+    socket.once("close", abort);
+    out?.once("finish", finish);
+    const raw: { begin: BeginRawResponse | null } = { begin: null };
+    const response = await handler(request, {
+      host: connection.host,
+      trust: () => this.#table.trust(connection),
+      answerRaw: (begin) => raw.begin = begin,
+    });
+    const { status, headers } = response;
+    if (out && headers.has("content-length")) {
+      const text = await response.text();
+      out.writeHead(status, [...headers].flat()).end(text);
+      // What the kernel has not taken waits as text, as bytes, and encrypted.
+      heldBytes = 3 * out.writableLength;
+      if (heldBytes === 0) return;
+      connection.stalledSinceMs ??= clock.nowMs();
+      return this.#table.hold(connection, heldBytes);
+    }
+    if (out) out.writeHead(status, [...headers].flat()).flushHeaders();
+    else socket.write(headOf(response));
+    const sink = {
+      out: out ?? socket,
+      connection,
+      clock,
+      signal: request.signal,
+    };
+    if (raw.begin) {
+      await writeRawBody(
+        sink,
+        raw.begin,
+        status === SWITCHING_PROTOCOLS ? socket : null,
+      );
+    } else if (response.body) await pipeBody(sink, response.body);
+    if (out) out.end();
+    else socket.destroySoon();
+  }
 }
 
-function serveShort(
-  state: HttpListenerState,
-  client: AcceptedClient,
-  socket: net.Socket,
-  routes: ShortRoutes,
-): void {
-  const { finishers, options: { clock } } = state;
-  const finish = serveShortRequests({
-    socket,
-    guest: client.guest,
-    clock,
-    routes,
-    passOn: () => {
-      finishers.delete(finish);
-      proxyToInner(state, client, socket);
-    },
-  });
-  finishers.add(finish);
-  socket.once("close", () => finishers.delete(finish));
-}
-
-/** Proxies bytes between a client and the inner server. */
-function proxyToInner(
-  state: HttpListenerState,
-  client: AcceptedClient,
-  socket: net.Socket,
-): void {
-  const { byInnerPort, inner, options: { clock } } = state;
-  const innerSocket = net.connect({
-    host: INNER_HOST,
-    port: inner.addr.port,
-    noDelay: true,
-    allowHalfOpen: true,
-  });
-  let port = 0;
-  innerSocket.once("connect", () => {
-    port = innerSocket.localPort ?? 0;
-    byInnerPort.set(port, client);
-  });
-  innerSocket.on("error", () => innerSocket.destroy());
-  innerSocket.once("close", () => {
-    byInnerPort.delete(port);
-    socket.destroySoon();
-  });
-  // Once the inner server has stopped writing, it does not read either.
-  innerSocket.once("end", () => innerSocket.destroy());
-  socket.once("close", () => innerSocket.destroy());
-  socket.once("end", () => innerSocket.end());
-  forward(socket, innerSocket, () => {});
-  forward(innerSocket, socket, (isStalled) => {
-    client.guest.stalledSinceMs = isStalled ? clock.nowMs() : null;
-  });
-}
-
-/** Copies with backpressure: at most one chunk is buffered. */
-function forward(
-  from: net.Socket,
-  to: net.Socket,
-  stalled: (isStalled: boolean) => void,
-): void {
-  from.on("data", (chunk: Uint8Array) => {
-    if (to.write(chunk)) return;
-    from.pause();
-    stalled(true);
-  });
-  to.on("drain", () => {
-    stalled(false);
-    from.resume();
-  });
+function headOf({ status, headers }: Response): string {
+  const lines = [...headers].map(([name, value]) => `${name}: ${value}\r\n`);
+  return `HTTP/1.1 ${status} ${http.STATUS_CODES[status]}\r\n${
+    lines.join("")
+  }\r\n`;
 }

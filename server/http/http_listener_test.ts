@@ -10,27 +10,72 @@ import {
   withHttpListener,
   writeToListener,
 } from "../../tests/kits/server/http/listener_kit.ts";
-import { openHttpListener } from "./http_listener.ts";
-import { HTTP_LISTENER_LIMITS } from "./listener_limits.ts";
+import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
+import { HttpListener } from "./http_listener.ts";
 
 const hello = (): Response => new Response("hello");
 
-Deno.test("a front passes requests on, and says where they come from", () =>
+Deno.test("a handler learns the client's address, and reads a body of any kind", () =>
   withHttpListener(
     {},
-    (_request, { remoteAddr }) =>
-      new Response(`${remoteAddr.hostname} ${remoteAddr.port}`),
+    async (request, { host }) =>
+      new Response(`${host} ${await new Response(request.body).text()}`),
     async (httpListener) => {
-      using conn = await connect(httpListener);
-      const { localAddr } = conn;
-      await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
-      assert(localAddr.transport === "tcp");
-      assertMatch(
-        await readAll(conn),
-        new RegExp(`${HOST} ${localAddr.port}$`),
-      );
+      for (
+        const rest of [
+          "content-length: 2\r\n\r\nab",
+          "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n",
+        ]
+      ) {
+        using conn = await connect(httpListener);
+        await writeToListener(
+          conn,
+          `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`,
+        );
+        assertMatch(await readAll(conn), new RegExp(`${HOST} ab`));
+      }
     },
   ));
+
+Deno.test("HTTP/2 is not served, because its streams would each hold a response", () =>
+  withHttpListener({}, hello, async (_listener, url) => {
+    using client = Deno.createHttpClient({ http1: false, http2: true });
+    await assertRejects(() => receivedText(url, client));
+  }));
+
+Deno.test("strangers that do not read lose their responses, and a client with a token keeps its own", () => {
+  const large = "x".repeat(8 << 20);
+  return withHttpListener({}, ({ url }, { trust }) => {
+    if (url.endsWith("/token")) trust();
+    return new Response(large, {
+      headers: { "content-length": `${large.length}` },
+    });
+  }, async (httpListener) => {
+    using stack = new DisposableStack();
+    const ask = async (path: string): Promise<Deno.Conn> => {
+      const conn = stack.use(await connect(httpListener));
+      await writeToListener(conn, `GET ${path} HTTP/1.0\r\n\r\n`);
+      return conn;
+    };
+    const trusted = await ask("/token");
+    for (let n = 0; n < 6; n++) await ask("/");
+    await untilListener(
+      "strangers are displaced",
+      () => httpListener.stats().cuts.displaced >= 5,
+    );
+    assert((await readAll(trusted)).endsWith(large));
+  });
+});
+
+Deno.test("a client that pipelines without reading is disconnected", () =>
+  withHttpListener({}, () => new Promise(() => {}), async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(
+      conn,
+      "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200),
+    );
+    assertEquals(await readAll(conn), "");
+  }));
 
 Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () =>
   withHttpListener(
@@ -62,7 +107,7 @@ Deno.test("a connection that brings no second request is let go, one with an ans
       const answer = receivedText(`${url}held`, client);
       using conn = await connect(httpListener);
       await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
-      assertMatch(await readAll(conn), /hello$/);
+      assertMatch(await readAll(conn), /hello/);
       assertEquals(httpListener.stats().cuts.idle, 1);
       held.resolve(new Response("late"));
       assertEquals(await answer, "late");
@@ -77,7 +122,6 @@ Deno.test("who never reads is cut, and no more waits for him than sockets hold",
     await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
     await untilListener("the stream is cancelled", isCancelled);
     assertEquals(httpListener.stats().cuts.stalled, 1);
-    // Three sockets of some MB each, and what is under way between them.
     assert(sentBytes() < 64 << 20, `${sentBytes()} bytes were taken`);
   });
 });
@@ -96,16 +140,9 @@ Deno.test("a crowd that asks nothing keeps nobody out", () =>
     }
   }));
 
-Deno.test("the inner server answers nobody who goes around the front", () =>
-  withHttpListener({}, hello, async (_front, url, client) => {
-    let seen = 0;
-    for await (const port of listeningPorts()) {
-      if (url === `http://${HOST}:${port}/`) continue;
-      seen += 1;
-      const response = await fetch(`http://${HOST}:${port}/`, { client });
-      assertEquals([response.status, await response.text()], [403, ""]);
-    }
-    assertEquals(seen, 1);
+Deno.test("it listens on no other port", () =>
+  withHttpListener({}, hello, async ({ address }) => {
+    assertEquals(await Array.fromAsync(listeningPorts()), [address.port]);
   }));
 
 /** The ports of loopback at which this very process listens. */
@@ -148,19 +185,16 @@ Deno.test("shutdown lets what was answered go out whole, and takes nobody in", (
   );
 });
 
-Deno.test("a front says which port is taken", () =>
+Deno.test("a listener says which port is taken", () =>
   withHttpListener({}, hello, async ({ address }) => {
     const { port } = address;
     await assertRejects(
       () =>
-        openHttpListener({
+        HttpListener.open({
           where: { host: HOST, port },
           handler: hello,
           limits: HTTP_LISTENER_LIMITS,
           clock: systemClock(),
-          tls: null,
-          clearToo: false,
-          onTlsFailure: () => {},
         }),
       Error,
       `Can't listen at ${HOST}:${port}`,

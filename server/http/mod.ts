@@ -2,9 +2,6 @@
  * The HTTP server: listeners, routes, access checks and request bodies, and the certificates and token files
  * that are reloaded while a node runs.
  *
- * The listener limits connections and terminates TLS, because the platform's own server cannot limit them. It
- * passes requests to an inner server on loopback, and serves long-lived streams and short requests itself.
- *
  * @module
  */
 export type { AccessRules, RequestSource } from "./access.ts";
@@ -14,9 +11,11 @@ export {
   checkCertificate,
   type TlsName,
 } from "./certificate_checks.ts";
-export type {
-  DisconnectReason,
-  HttpListenerStats,
+export {
+  type DisconnectReason,
+  HTTP_LISTENER_LIMITS,
+  type HttpListenerLimits,
+  type HttpListenerStats,
 } from "./connection_table.ts";
 export {
   type FileWatcher,
@@ -24,14 +23,10 @@ export {
   watchFiles,
 } from "./file_watcher.ts";
 export {
-  type HttpListener,
+  type HttpClient,
+  HttpListener,
   type HttpListenerOptions,
-  openHttpListener,
 } from "./http_listener.ts";
-export {
-  HTTP_LISTENER_LIMITS,
-  type HttpListenerLimits,
-} from "./listener_limits.ts";
 export {
   defineListenerMetrics,
   type HttpListenerStatus,
@@ -57,7 +52,6 @@ export {
   type RouteParameterSpec,
   type RouteRequest,
 } from "./route.ts";
-export type { ShortRoutes } from "./short_connection.ts";
 export { createSocketReader, type SocketReader } from "./socket_reader.ts";
 export { describeTlsError } from "./tls_errors.ts";
 export {
@@ -70,9 +64,10 @@ export {
 export {
   openTlsStore,
   type TlsEvents,
+  type TlsIdentity,
+  type TlsSource,
   type TlsStore,
   type TlsStoreOptions,
   verifyTls,
 } from "./tls_store.ts";
-export type { TlsIdentity, TlsSource } from "./tls_terminator.ts";
 export { allowMemberOrigins } from "./cross_origin.ts";

@@ -119,7 +119,6 @@ async function dispatch(
       state,
     );
   } catch (error) {
-    await discardBody(request);
     const problem = problemOfCall(problemOf(error, isChange), state.end);
     outcome = problem.code;
     response = failureResponse(
@@ -251,12 +250,6 @@ function requestIdOf(dispatcher: Dispatcher, request: RouteRequest): string {
 function tooMany({ maxRequests }: Dispatcher): Problem {
   const detail = `${maxRequests} requests are under way; try again`;
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
-}
-
-/** An unread body must not hold the connection. */
-async function discardBody(request: RouteRequest): Promise<void> {
-  if (!request.body || request.bodyUsed) return;
-  await request.body.cancel().catch(() => {});
 }
 
 /** ramd's clients read the text of an error from the field `error`. */

@@ -1,3 +1,5 @@
+import { Buffer } from "node:buffer";
+
 /**
  * A handler's result, before the dispatcher adds its headers. Changing the headers of a `Response` afterwards would
  * double the cost of a small response.
@@ -33,6 +35,7 @@ export function toHttpResponse(
     status: answer.status,
     headers: {
       "content-type": answer.contentType,
+      "content-length": String(Buffer.byteLength(answer.text)),
       "x-request-id": requestId,
       ...answer.headers,
     },

@@ -8,7 +8,7 @@ import type { RouteResponse } from "./response.ts";
 /** What routes use of a request. Making a whole `Request` takes longer than parsing a put. */
 export type RouteRequest = Pick<
   Request,
-  "method" | "url" | "headers" | "signal" | "body" | "bodyUsed" | "text"
+  "method" | "url" | "headers" | "signal" | "body" | "text"
 >;
 
 /** The request, as a route handler receives it. */

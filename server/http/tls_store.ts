@@ -13,6 +13,25 @@ import {
 } from "./tls_files.ts";
 import { testHandshake } from "./tls_handshake.ts";
 
+/** The certificate, key and CAs, as PEM. */
+export interface TlsIdentity {
+  /** The certificate chain. */
+  readonly cert: string;
+  readonly key: string;
+  /** The CAs that sign client certificates; null if none are configured. */
+  readonly ca: string | null;
+}
+
+/** Provides a listener's certificates. */
+export interface TlsSource {
+  /** The certificates in use. */
+  current(): TlsIdentity;
+  /** Subscribes to changes. Returns a function that unsubscribes. */
+  onChange(listener: () => void): () => void;
+  /** Whether clients must present a certificate signed by one of the CAs. */
+  readonly asksCallers: boolean;
+}
+
 /** The events that a store reports for logging. */
 export interface TlsEvents {
   /** New certificates are in use. */

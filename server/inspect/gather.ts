@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { isLoopback, present } from "../../base/mod.ts";
+import { isLoopback, openFileLimit, present } from "../../base/mod.ts";
 import { configValue, KNOWN_SETTINGS, type NodeConfig } from "../config/mod.ts";
 import { parseCertificates } from "../http/mod.ts";
 import type { DiskUsage } from "../observe/mod.ts";
@@ -51,11 +51,6 @@ async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
   return ends.length === 0 ? null : new Date(Math.max(...ends));
 }
 
-async function readMaxOpenFiles(): Promise<number | null> {
-  const limits = await Deno.readTextFile("/proc/self/limits").catch(() => "");
-  return Number(/^Max open files +(\d+)/m.exec(limits)?.[1]) || null;
-}
-
 /**
  * Gathers what the doctor checks of this machine.
  *
@@ -100,7 +95,7 @@ export async function gatherMachineFacts(
       path,
       usage: disks.find(({ directory }) => directory === name) ?? null,
     })),
-    maxOpenFiles: await readMaxOpenFiles(),
+    maxOpenFiles: Number.isFinite(openFileLimit()) ? openFileLimit() : null,
     certificates: [...ends].map(([path, expiresAtMs]) => ({
       path,
       expiresAtMs,

@@ -2,6 +2,8 @@ import {
   createDeadlines,
   type Deadlines,
   messageOf,
+  openFileLimit,
+  shareFiles,
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
@@ -18,11 +20,10 @@ import {
   createHttpRouteTable,
   createRequestHandler,
   HTTP_LISTENER_LIMITS,
-  type HttpListener,
-  openHttpListener,
+  HttpListener,
   type RequestHandler,
   type Route,
-  type ShortRoutes,
+  type RouteRequest,
 } from "../http/mod.ts";
 import { type AuditLog, logger } from "../observe/mod.ts";
 import { isMemberOrigin } from "../page/mod.ts";
@@ -38,7 +39,6 @@ const BODY_OVERHEAD_BYTES = 4096;
 const MAX_REQUESTS = 4096;
 /** How long a stop waits for requests in flight. */
 const DRAIN_TIMEOUT_MS = 500;
-const KEY_PATHS = /^\/v[13]\/kv\//;
 
 const LOG = logger("api");
 
@@ -129,19 +129,24 @@ export async function serveApi(
     handler,
     (origin) => isMemberOrigin(origin, memberOrigins(context)),
   );
-  const server = await openHttpListener({
+  const source = credentials.certificates.api;
+  const server = await HttpListener.open({
     where: { host, port },
-    handler: (request, { remoteAddr: { hostname } }) =>
-      forBrowsers(request, { kind: "tcp", host: hostname }),
-    // A request's span comes from Deno's server.
-    ...(node.tracing ? {} : { shortRoutes: shortRoutesOf(forBrowsers) }),
-    limits: HTTP_LISTENER_LIMITS,
+    handler: (request, { host, trust }) =>
+      forBrowsers(request, { kind: "tcp", host, trust }),
+    limits: {
+      ...HTTP_LISTENER_LIMITS,
+      maxConnections: shareFiles(openFileLimit()).api,
+    },
     clock,
-    tls: credentials.certificates.api,
-    clearToo: false,
-    onTlsFailure: logTlsFailures("the API", clock),
+    tls: source &&
+      {
+        source,
+        isOptional: false,
+        onFailure: logTlsFailures("the API", clock),
+      },
   });
-  node.connections.api = server.stats;
+  node.connections.api = () => server.stats();
   const socket = await openSocket(
     config,
     server,
@@ -163,24 +168,16 @@ export async function serveApi(
   };
 }
 
-/** Calls on keys arrive by the thousand per second, and none of them streams. */
-function shortRoutesOf(handler: RequestHandler): ShortRoutes {
-  return {
-    includes: (target) => KEY_PATHS.test(target),
-    handle: (request, host) => handler(request, { kind: "tcp", host }),
-  };
-}
-
 /** Opens the Unix socket. Closes the TCP listener if that fails. */
 async function openSocket(
   config: NodeConfig,
   server: HttpListener,
-  handler: (request: Request) => Promise<Response>,
+  handler: (request: RouteRequest) => Promise<Response>,
 ): Promise<SocketServer> {
   try {
     return await serveSocket(config, handler);
   } catch (error) {
-    await server.close();
+    server.close();
     throw error;
   }
 }

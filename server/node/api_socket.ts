@@ -1,12 +1,25 @@
 import { dirname } from "node:path";
-import { findGroup, messageOf, openSocketPath } from "../../base/mod.ts";
+import {
+  findGroup,
+  messageOf,
+  openSocketPath,
+  systemClock,
+} from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
+import {
+  HTTP_LISTENER_LIMITS,
+  HttpListener,
+  type RouteRequest,
+} from "../http/mod.ts";
 
 /** How long a process that already listens on the socket may take to identify itself. */
 const IDENTIFY_TIMEOUT_MS = 1000;
 /** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
+
+/** They come out of the files that the node reserves for itself. */
+const MAX_CONNECTIONS = 256;
 
 const LOG = logger("api");
 
@@ -27,55 +40,48 @@ export interface SocketServer {
  */
 export async function serveSocket(
   { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
-  handler: (request: Request) => Promise<Response>,
+  handler: (request: RouteRequest) => Promise<Response>,
 ): Promise<SocketServer> {
   const gid = socketGroup === null ? null : groupOf(socketGroup);
   if (gid !== null) await checkDirectoryAccess(path, String(socketGroup), gid);
   await removeStaleSocket(path);
-  const abort = new AbortController();
-  const server = listen(path, abort.signal, handler);
+  const server = await listen(path, handler);
   if (gid !== null) {
     await Deno.chown(path, null, gid);
     await Deno.chmod(path, 0o660);
   }
   LOG.info("Serving the API to local operators", { socket: path });
-  let isShut = false;
   return {
-    async shutdown(): Promise<void> {
-      isShut = true;
-      await server.shutdown();
-    },
+    shutdown: () => server.shutdown(),
     async close(): Promise<void> {
-      // Deno throws if a server is aborted after shutdown().
-      if (!isShut) {
-        abort.abort();
-        await server.finished;
-      }
+      server.close();
       await Deno.remove(path).catch(() => {});
     },
   };
 }
 
-function listen(
+async function listen(
   path: string,
-  signal: AbortSignal,
-  handler: (request: Request) => Promise<Response>,
-): Deno.HttpServer<Deno.UnixAddr> {
+  handler: (request: RouteRequest) => Promise<Response>,
+): Promise<HttpListener> {
+  using short = openSocketPath(path);
   const mask = Deno.umask(OWNER_ONLY_MASK);
-  try {
-    using short = openSocketPath(path);
-    return Deno.serve(
-      { path: short.path, signal, onListen: () => {} },
-      (request) => handler(request),
-    );
-  } catch (error) {
+  const opening = HttpListener.open({
+    where: short.path,
+    handler: (request, { trust }) => {
+      trust();
+      return handler(request);
+    },
+    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_CONNECTIONS },
+    clock: systemClock(),
+  });
+  Deno.umask(mask);
+  return await opening.catch((error) => {
     throw new Error(
-      `Can't listen at the socket ${path}: ${messageOf(error)}`,
+      `Can't listen at the socket ${path}: ${messageOf(error.cause)}`,
       { cause: error },
     );
-  } finally {
-    Deno.umask(mask);
-  }
+  });
 }
 
 /** Removes a stale socket left by a previous agent. */

@@ -1,7 +1,9 @@
 import {
   type Clock,
   type HostPort,
+  openFileLimit,
   type RawHandler,
+  shareFiles,
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
@@ -9,7 +11,6 @@ import {
   createPeerConnection,
   createPlaintextDialer,
   createStreamConnection,
-  isStreamPath,
   type PeerConnection,
   type PeerDialer,
   type PeerListener,
@@ -17,9 +18,8 @@ import {
 import {
   describeTlsError,
   HTTP_LISTENER_LIMITS,
-  type HttpListenerLimits,
+  HttpListener,
   type HttpListenerStats,
-  openHttpListener,
   type TlsStore,
 } from "../http/mod.ts";
 import { connectUndelayedTls } from "./undelayed_tls.ts";
@@ -37,11 +37,8 @@ export interface PeerDialerOptions {
   readonly onListening: (stats: () => HttpListenerStats) => void;
 }
 
-/** A peer holds one or two streams and makes occasional calls. */
-const LIMITS: HttpListenerLimits = {
-  ...HTTP_LISTENER_LIMITS,
-  maxConnections: 1024,
-};
+/** A member proves itself with its second request. */
+const STRANGER_LIMITS = { strangerMs: 5000, strangerBytes: 8 << 20 };
 /** How long a peer may take to show whether it speaks TLS. */
 const TLS_PROBE_TIMEOUT_MS = 500;
 
@@ -80,18 +77,34 @@ async function listenBounded(
   where: HostPort,
   handler: RawHandler,
 ): Promise<PeerListener> {
-  const server = await openHttpListener({
+  const server = await HttpListener.open({
     where,
-    handler,
-    limits: LIMITS,
+    handler: ({ url, method, headers, body }, { host, ...client }) =>
+      handler(
+        new Request(url, {
+          method,
+          headers,
+          body: method === "POST" ? body : null,
+        }),
+        {
+          ...client,
+          remoteAddr: { transport: "tcp", hostname: host, port: 0 },
+        },
+      ),
+    limits: {
+      ...HTTP_LISTENER_LIMITS,
+      ...STRANGER_LIMITS,
+      maxConnections: shareFiles(openFileLimit()).peers,
+    },
     clock,
-    tls,
-    clearToo: isOptional,
-    onTlsFailure,
-    isDirect: isStreamPath,
+    tls: tls && { source: tls, isOptional, onFailure: onTlsFailure },
+    upgrades: true,
   });
-  onListening(server.stats);
-  return { address: server.address, close: server.close };
+  onListening(() => server.stats());
+  return {
+    address: server.address,
+    close: () => Promise.resolve(server.close()),
+  };
 }
 
 /**

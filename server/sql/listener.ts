@@ -1,4 +1,11 @@
-import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import {
+  messageOf,
+  openFileLimit,
+  pause,
+  shareFiles,
+  systemClock,
+  withTimeout,
+} from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../observe/mod.ts";
@@ -10,10 +17,11 @@ import {
 import { serveSession, type SessionOptions } from "./session.ts";
 
 /** How many clients are served at once, on the socket and over TCP together. */
-export const MAX_CONNECTIONS = 512;
+export const MAX_CONNECTIONS: number = shareFiles(openFileLimit()).bridge;
 /** How long a stop waits for responses in flight. */
 const DRAIN_TIMEOUT_MS = 500;
 const REFUSE_TIMEOUT_MS = 100;
+const ACCEPT_RETRY_MS = 100;
 
 const LOG = logger("bridge");
 
@@ -59,7 +67,13 @@ export function acceptClients(
   }
 
   const accepting = (async () => {
-    for await (const conn of listener) {
+    while (!isStopping) {
+      // It fails when the listener is closed, and while the process is out of files.
+      const conn = await listener.accept().catch(() => null);
+      if (conn === null) {
+        if (!isStopping) await pause(systemClock(), ACCEPT_RETRY_MS);
+        continue;
+      }
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
       const connection = createClientConnection(conn);
       const isFull = options.context.connections.now >= MAX_CONNECTIONS;

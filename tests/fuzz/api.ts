@@ -16,9 +16,9 @@ import {
   createHttpRouteTable,
   createRequestHandler,
   HTTP_LISTENER_LIMITS,
+  HttpListener,
   type HttpRouteTable,
   type JsonSchema,
-  openHttpListener,
   type RequestHandlerOptions,
   type Route,
   type RouteRequest,
@@ -281,18 +281,11 @@ export async function openApi(): Promise<FuzzTarget> {
   const bodies = createDeadlines(systemClock(), BODY_TIMEOUT_MS);
   stack.defer(() => bodies.stop());
   const served = serve(context, createHttpRouteTable(routes), bodies);
-  const front = await openHttpListener({
+  const front = await HttpListener.open({
     where: { host: HOST, port: 0 },
     handler: served.handler,
-    shortRoutes: {
-      includes: (target) => target.includes("/kv/"),
-      handle: served.handler,
-    },
     limits: HTTP_LISTENER_LIMITS,
     clock: systemClock(),
-    tls: null,
-    clearToo: false,
-    onTlsFailure: () => {},
   });
   stack.defer(() => front.close());
   const ending = stack.move();

@@ -37,7 +37,6 @@ import {
 } from "../../raft/http/peer_protocol.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
 import type { HttpListenerStats } from "../../server/http/mod.ts";
-import { parseRequestHead } from "../../server/http/request_head.ts";
 import {
   createCallHandler,
   createMembership,
@@ -418,18 +417,6 @@ function head(random: Random): Bytes {
   return fuzzBytes(`GET /a HTTP/1.1\r\nhost: a\r\nx:${value}\r\n\r\n`);
 }
 
-/** Checks that a prefix parses either as incomplete or like the whole input. */
-function takeHead(input: Bytes): void {
-  const whole = parseRequestHead(input);
-  for (const part of cutsOf(input).slice(0, 1)) {
-    const early = parseRequestHead(part);
-    must(
-      early.kind === "part" || early.kind === whole.kind,
-      `It is ${early.kind} by ${part.length} bytes, and ${whole.kind} by all`,
-    );
-  }
-}
-
 /** The peer port target: frames, signed and unsigned requests, and peers' responses. */
 export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
@@ -459,10 +446,6 @@ export async function openPeers(): Promise<FuzzTarget> {
         make: frames,
         take: takeFrames,
       }),
-      fuzzVector("heads of requests", 15, {
-        make: head,
-        take: takeHead,
-      }),
       fuzzVector("peers' answers", 15, {
         make: answer,
         take: takeAnswer,
@@ -477,7 +460,7 @@ export async function openPeers(): Promise<FuzzTarget> {
         mayChange: true,
       }),
       fuzzVector("strangers' connections", 2, {
-        make: strange,
+        make: head,
         take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
       }),
     ],

@@ -28,8 +28,6 @@ export const LIBC_SYMBOLS = {
   eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
   clock_gettime: { parameters: ["i32", "buffer"], result: "i32" },
   sched_setscheduler: { parameters: ["i32", "i32", "buffer"], result: "i32" },
-  getrlimit: { parameters: ["i32", "buffer"], result: "i32" },
-  setrlimit: { parameters: ["i32", "buffer"], result: "i32" },
   __errno_location: { parameters: [], result: "pointer" },
 } as const;
 
@@ -57,7 +55,6 @@ export const ERRNO = {
 } as const;
 
 const CLOCK_MONOTONIC = 1;
-const RLIMIT_NOFILE = 7;
 const SCHED_BATCH = 3;
 
 /**
@@ -84,23 +81,6 @@ export function openLibc(): Libc {
     },
     close: () => library.close(),
   };
-}
-
-/**
- * Raises the soft limit of open files to the hard limit.
- *
- * @param libc The C library.
- * @returns The resulting limit.
- */
-export function raiseFileLimit({ call }: Libc): number {
-  const limit = new BigUint64Array(2);
-  if (call.getrlimit(RLIMIT_NOFILE, limit) !== 0) return Infinity;
-  const [soft = 0n, hard = 0n] = limit;
-  if (soft < hard) {
-    limit[0] = hard;
-    if (call.setrlimit(RLIMIT_NOFILE, limit) !== 0) return Number(soft);
-  }
-  return Number(hard);
 }
 
 /**

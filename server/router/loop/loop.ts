@@ -1,4 +1,9 @@
-import { type HostPort, messageOf } from "../../../base/mod.ts";
+import {
+  type HostPort,
+  messageOf,
+  openFileLimit,
+  shareFiles,
+} from "../../../base/mod.ts";
 import type { RoutingTable } from "../routes/mod.ts";
 import {
   adoptCancel,
@@ -8,10 +13,11 @@ import {
 } from "./cancels.ts";
 import {
   MAX_CLIENTS_IN_STARTUP,
+  maxClients,
   startClientSession,
 } from "./client_startup.ts";
 import { endOldSessions, retryWaitingSessions } from "./connecting.ts";
-import { type Libc, raiseFileLimit } from "./libc.ts";
+import type { Libc } from "./libc.ts";
 import {
   type ListeningPorts,
   type LoopSettings,
@@ -48,8 +54,6 @@ const CALM_SWEEP_MS = 1000;
 const MAX_ACCEPTS = 64;
 /** How long accepting pauses when file descriptors run out. */
 const PAUSE_MS = 100;
-/** File descriptors reserved for the rest of the process. */
-const OTHER_FILES = 500;
 /** Above this many clients per loop, another thread is requested. */
 const CLIENTS_PER_LOOP = 4;
 
@@ -79,7 +83,7 @@ export async function runRouterLoop(
   inbox: LoopInbox,
   emit: (event: ThreadEvent) => void,
 ): Promise<void> {
-  const bounded = boundByFiles(libc, settings, place, emit);
+  const bounded = boundByFiles(settings, place, emit);
   const loop = createRouterLoop(libc, place, bounded, emit);
   try {
     const ports = listenAll(loop);
@@ -148,14 +152,14 @@ function pollTimeoutMs(loop: RouterLoop): number {
 
 /** Fits the session limit to the file limit: two descriptors per session, plus a reserve for clients in startup. */
 function boundByFiles(
-  libc: Libc,
   settings: LoopSettings,
   { index }: LoopIdentity,
   emit: (event: ThreadEvent) => void,
 ): LoopSettings {
-  const limit = raiseFileLimit(libc);
+  const limit = openFileLimit();
+  const files = shareFiles(limit).router;
   const fitting = Math.floor(
-    (limit - OTHER_FILES - MAX_CLIENTS_IN_STARTUP) / 2,
+    Math.max((files - MAX_CLIENTS_IN_STARTUP) / 2, files / 3),
   );
   if (fitting >= settings.maxConnections) return settings;
   const maxConnections = Math.max(1, fitting);
@@ -302,7 +306,7 @@ function acceptSome(
 function assignClient(loop: RouterLoop, client: HandedClient): void {
   const { shared, settings, libc } = loop;
   const clients = shared.clients().reduce((sum, count) => sum + count, 0);
-  if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
+  if (clients >= maxClients(settings)) {
     loop.counters.refused.too_many += 1;
     libc.call.close(client.fd);
     return;

@@ -1,44 +1,30 @@
-import { type RawHandler, systemClock } from "../../../../base/mod.ts";
-import {
-  type HttpListener,
-  openHttpListener,
-} from "../../../../server/http/http_listener.ts";
+import { systemClock } from "../../../../base/mod.ts";
 import {
   HTTP_LISTENER_LIMITS,
+  HttpListener,
   type HttpListenerLimits,
-} from "../../../../server/http/listener_limits.ts";
-import type { ShortRoutes } from "../../../../server/http/short_connection.ts";
+  type HttpListenerOptions,
+} from "../../../../server/http/mod.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;
 const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 
-/** Overrides of the listener's defaults. */
-export interface ListenerTestOptions extends Partial<HttpListenerLimits> {
-  readonly isDirect?: (path: string) => boolean;
-  readonly shortRoutes?: ShortRoutes;
-}
-
 /** Runs a test with an HTTP listener, and closes it even after a failure. */
 export async function withHttpListener(
-  { isDirect, shortRoutes, ...limits }: ListenerTestOptions,
-  handler: RawHandler<Deno.NetAddr>,
+  limits: Partial<HttpListenerLimits>,
+  handler: HttpListenerOptions["handler"],
   run: (
     httpListener: HttpListener,
     url: string,
     client: Deno.HttpClient,
   ) => Promise<void>,
 ): Promise<void> {
-  const httpListener = await openHttpListener({
+  const httpListener = await HttpListener.open({
     where: { host: HOST, port: 0 },
     handler,
     limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },
     clock: systemClock(),
-    tls: null,
-    clearToo: false,
-    onTlsFailure: () => {},
-    ...(isDirect ? { isDirect } : {}),
-    ...(shortRoutes ? { shortRoutes } : {}),
   });
   using client = Deno.createHttpClient({});
   try {
@@ -48,7 +34,7 @@ export async function withHttpListener(
       client,
     );
   } finally {
-    await httpListener.close();
+    httpListener.close();
   }
 }
 

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import type {
   BeginRawResponse,
   RawConnection,
@@ -6,17 +6,13 @@ import type {
 } from "../../base/mod.ts";
 import {
   connect,
-  createEndlessBody,
-  HOST,
   readAll,
-  receivedText,
   untilListener,
   withHttpListener,
   writeToListener,
 } from "../../tests/kits/server/http/listener_kit.ts";
 
-const isDirect = (path: string): boolean => path.startsWith("/direct");
-const DIRECT = "GET /direct HTTP/1.1\r\nhost: a\r\n\r\n";
+const GET = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
 
 /** A body that a test writes, and knows the end of. */
 function createBody(): {
@@ -49,25 +45,23 @@ async function readSome(conn: Deno.Conn): Promise<string> {
   return new TextDecoder().decode(buffer.subarray(0, count ?? 0));
 }
 
-Deno.test("a direct answer arrives piece by piece over the caller's own connection", () => {
+Deno.test("a streamed answer arrives piece by piece", () => {
   const { body, send, end } = createBody();
   return withHttpListener(
-    { isDirect },
-    (request, { remoteAddr }) =>
+    {},
+    (request) =>
       new Response(body, {
-        headers: { "x-from": `${remoteAddr.port} ${request.headers.get("x")}` },
+        headers: { "x-from": `${request.headers.get("x")}` },
       }),
     async (httpListener) => {
       using conn = await connect(httpListener);
-      const { localAddr } = conn;
-      assert(localAddr.transport === "tcp");
       await writeToListener(
         conn,
-        "GET /direct HTTP/1.1\r\nhost: a\r\nx: y\r\n\r\n",
+        "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n",
       );
       const head = await readSome(conn);
       assertMatch(head, /^HTTP\/1\.1 200 /);
-      assertMatch(head, new RegExp(`x-from: ${localAddr.port} y\r\n`));
+      assertMatch(head, /x-from: y\r\n/);
       for (const chunk of ["one", "two"]) {
         send(chunk);
         assertEquals(await readSome(conn), chunk);
@@ -78,62 +72,14 @@ Deno.test("a direct answer arrives piece by piece over the caller's own connecti
   );
 });
 
-Deno.test("a direct request whose head comes byte by byte is answered", () =>
-  withHttpListener(
-    { isDirect },
-    () => new Response("hello"),
-    async (httpListener) => {
-      using conn = await connect(httpListener);
-      for (const byte of DIRECT) await writeToListener(conn, byte);
-      assertMatch(await readAll(conn), /hello$/);
-    },
-  ));
-
-Deno.test("after an answer without a body the connection takes another request, direct or not", () =>
-  withHttpListener(
-    { isDirect },
-    (request) =>
-      request.url.endsWith("/direct")
-        ? new Response(null, { status: 204 })
-        : new Response(request.url),
-    async (httpListener) => {
-      using conn = await connect(httpListener);
-      for (let n = 0; n < 2; n++) {
-        await writeToListener(conn, DIRECT);
-        assertMatch(await readSome(conn), /^HTTP\/1\.1 204 /);
-      }
-      await writeToListener(
-        conn,
-        "POST /other HTTP/1.1\r\nhost: a\r\nconnection: close\r\n" +
-          "content-length: 2\r\n\r\nab",
-      );
-      assertMatch(await readAll(conn), /http:\/\/a\/other/);
-    },
-  ));
-
-Deno.test("the platform's client, over HTTP/1.1 and HTTP/2, gets what is direct and what is not", () =>
-  withHttpListener(
-    { isDirect },
-    (request) => new Response(request.url),
-    async (httpListener) => {
-      const url = `http://${HOST}:${httpListener.address.port}`;
-      for (const http2 of [false, true]) {
-        using client = Deno.createHttpClient({ http1: !http2, http2 });
-        for (const path of ["/direct", "/other", "/direct"]) {
-          assertEquals(await receivedText(`${url}${path}`, client), url + path);
-        }
-      }
-    },
-  ));
-
-Deno.test("a direct answer is cancelled when its caller hangs up", () => {
+Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
   const { body, isCancelled } = createBody();
   return withHttpListener(
-    { isDirect },
+    {},
     () => new Response(body),
     async (httpListener) => {
       const conn = await connect(httpListener);
-      await writeToListener(conn, DIRECT);
+      await writeToListener(conn, GET);
       await readSome(conn);
       conn.close();
       await untilListener("the body is cancelled", isCancelled);
@@ -147,15 +93,17 @@ Deno.test("a direct answer is cancelled when its caller hangs up", () => {
 
 Deno.test("who hangs up without a whole request leaves its place at once", () =>
   withHttpListener(
-    { isDirect },
+    {},
     () => new Response(null),
     async (httpListener) => {
       const conns: Deno.Conn[] = [];
-      for (const text of ["", "GET /dir", DIRECT]) {
+      for (
+        const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]
+      ) {
         const conn = await connect(httpListener);
         conns.push(conn);
-        if (text !== "") await writeToListener(conn, text);
-        if (text === DIRECT) await readSome(conn);
+        await writeToListener(conn, text);
+        if (text.endsWith("\n")) await readSome(conn);
       }
       await untilListener(
         "all are in",
@@ -170,10 +118,10 @@ Deno.test("who hangs up without a whole request leaves its place at once", () =>
     },
   ));
 
-Deno.test("a direct request whose caller hangs up before the answer is aborted", () => {
+Deno.test("a request whose caller hangs up before the answer is aborted", () => {
   const { body, isCancelled } = createBody();
   const asked = Promise.withResolvers<void>();
-  return withHttpListener({ isDirect }, async (request) => {
+  return withHttpListener({}, async (request) => {
     asked.resolve();
     await new Promise((resolve) =>
       request.signal.addEventListener("abort", resolve)
@@ -181,52 +129,19 @@ Deno.test("a direct request whose caller hangs up before the answer is aborted",
     return new Response(body);
   }, async (httpListener) => {
     const conn = await connect(httpListener);
-    await writeToListener(conn, DIRECT);
+    await writeToListener(conn, GET);
     await asked.promise;
     conn.close();
     await untilListener("the body is cancelled", isCancelled);
   });
 });
 
-Deno.test("who asks again before the answer has ended is cut", () => {
-  const { body, isCancelled } = createBody();
-  return withHttpListener(
-    { isDirect },
-    () => new Response(body),
-    async (httpListener) => {
-      using conn = await connect(httpListener);
-      await writeToListener(conn, DIRECT);
-      await readSome(conn);
-      await writeToListener(conn, DIRECT);
-      await untilListener("the body is cancelled", isCancelled);
-      using second = await connect(httpListener);
-      await writeToListener(second, DIRECT + DIRECT);
-      assertEquals(await readAll(second), "");
-    },
-  );
-});
-
-Deno.test("who never reads a direct answer is cut, and no more waits for him than a socket holds", () => {
-  const { answer, sentBytes, isCancelled } = createEndlessBody();
-  return withHttpListener(
-    { isDirect, stallMs: 200 },
-    answer,
-    async (httpListener) => {
-      using conn = await connect(httpListener);
-      await writeToListener(conn, DIRECT);
-      await untilListener("the stream is cancelled", isCancelled);
-      assertEquals(httpListener.stats().cuts.stalled, 1);
-      assert(sentBytes() < 32 << 20, `${sentBytes()} bytes were taken`);
-    },
-  );
-});
-
-Deno.test("a direct request that fails ends its connection, and the front goes on", () =>
-  withHttpListener({ isDirect }, () => {
+Deno.test("a request that fails ends its connection, and frees its place", () =>
+  withHttpListener({}, () => {
     throw new Error("It fails");
   }, async (httpListener) => {
     using conn = await connect(httpListener);
-    await writeToListener(conn, DIRECT);
+    await writeToListener(conn, GET);
     assertEquals(await readAll(conn), "");
     await untilListener(
       "its place is free",
@@ -262,15 +177,15 @@ function createRaw(): {
 
 Deno.test("a raw answer comes behind its head, piece by piece, until whoever writes it ends it", () => {
   const { begin, send, end, rooms, isEnded } = createRaw();
-  return withHttpListener({ isDirect }, (_request, { answerRaw }) => {
-    answerRaw?.(begin);
+  return withHttpListener({}, (_request, { answerRaw }) => {
+    answerRaw(begin);
     return new Response(null, { headers: { "x-kind": "raw" } });
   }, async (httpListener) => {
     const conn = await connect(httpListener);
-    await writeToListener(conn, DIRECT);
+    await writeToListener(conn, GET);
     const head = await readSome(conn);
     assertMatch(head, /^HTTP\/1\.1 200 .*x-kind: raw\r\n.*\r\n\r\n$/s);
-    assertMatch(head, /connection: close/);
+    assertMatch(head, /connection: close/i);
     assertEquals(rooms(), 1);
     for (const chunk of ["one", "two"]) {
       assertEquals(send(chunk), true);
@@ -292,8 +207,8 @@ Deno.test("a raw answer is told that its caller has hung up, also when that was 
   for (const isLate of [false, true]) {
     const { begin, isEnded } = createRaw();
     const asked = Promise.withResolvers<void>();
-    await withHttpListener({ isDirect }, async ({ signal }, { answerRaw }) => {
-      answerRaw?.(begin);
+    await withHttpListener({}, async ({ signal }, { answerRaw }) => {
+      answerRaw(begin);
       asked.resolve();
       if (isLate) {
         await new Promise((resolve) =>
@@ -303,7 +218,7 @@ Deno.test("a raw answer is told that its caller has hung up, also when that was 
       return new Response(null);
     }, async (httpListener) => {
       const conn = await connect(httpListener);
-      await writeToListener(conn, DIRECT);
+      await writeToListener(conn, GET);
       await asked.promise;
       if (!isLate) await readSome(conn);
       conn.close();
@@ -316,14 +231,14 @@ Deno.test("a raw answer is told when there is no room and when there is again, a
   const { begin, send, rooms, isEnded } = createRaw();
   const much = "x".repeat(1 << 20);
   return withHttpListener(
-    { isDirect, stallMs: 500 },
+    { stallMs: 500 },
     (_request, { answerRaw }) => {
-      answerRaw?.(begin);
+      answerRaw(begin);
       return new Response(null);
     },
     async (httpListener) => {
       using conn = await connect(httpListener);
-      await writeToListener(conn, DIRECT);
+      await writeToListener(conn, GET);
       await readSome(conn);
       let sent = 0;
       for (let hasRoom = true; hasRoom; sent++) hasRoom = send(much);
@@ -332,7 +247,7 @@ Deno.test("a raw answer is told when there is no room and when there is again, a
       }
       await untilListener("there is room again", () => rooms() === 2);
       assertEquals(isEnded(), false);
-      while (send(much));
+      for (let n = 0; n < 32; n++) send(much);
       await untilListener("it is cut", isEnded);
       assertEquals(httpListener.stats().cuts.stalled, 1);
     },
