@@ -69,6 +69,8 @@ export function dailyChores(megabytes: number): Chore[] {
         "begin isolation level repeatable read; select count(*) from notes",
     },
     { port: readWrite, everyMs: 20_000, sql: () => "truncate notes" },
+    // Every failover resets the counters that start autovacuum, and the table would outgrow the disks.
+    { port: readWrite, everyMs: 120_000, sql: () => "vacuum bulk" },
     {
       port: readWrite,
       everyMs: 10_000,
