@@ -66,23 +66,16 @@ Deno.test("where loopback is trusted, it gets no further than to operate, and no
     }
   }, ["--api-trust-loopback=true"]));
 
-Deno.test("a page under a rebound name is refused over HTTP/2 as well", () =>
+Deno.test("a page under a rebound name is refused", () =>
   withNode(async ({ api }) => {
-    const port = api.split(":")[1];
-    for (const http2 of [false, true]) {
-      using client = Deno.createHttpClient({ http1: !http2, http2 });
-      // A name that leads to this machine and is none of the node's own.
-      const response = await fetch(
-        `http://[::ffff:127.0.0.1]:${port}/v1/cluster`,
-        {
-          client,
-        },
-      );
-      assertEquals(response.status, 403, await response.text());
-    }
-  }, [
-    "--api-trust-loopback=true",
-  ]));
+    using client = Deno.createHttpClient({});
+    // A name that leads to this machine and is none of the node's own.
+    const response = await fetch(
+      `http://[::ffff:127.0.0.1]:${api.split(":")[1]}/v1/cluster`,
+      { client },
+    );
+    assertEquals(response.status, 403, await response.text());
+  }, ["--api-trust-loopback=true"]));
 
 Deno.test("the socket lets in its owner alone, who may do everything", () =>
   withNode(async ({ socket }) => {

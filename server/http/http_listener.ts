@@ -75,7 +75,9 @@ export class HttpListener {
     keepAliveTimeout: 0,
   });
   readonly #connections = new WeakMap<net.Socket, HttpConnection>();
-  #context: tls.SecureContext | null = null;
+  /** What to do after each handshake that is under way. */
+  readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
+  #secure: tls.Server | null = null;
   #unwatch = (): void => {};
   #timer: Timer | null = null;
   /** Null until a shutdown. */
@@ -154,7 +156,7 @@ export class HttpListener {
     await promise;
     const address = this.#server.address();
     this.#port = typeof address === "object" ? address?.port ?? 0 : 0;
-    if (tls) this.#unwatch = tls.source.onChange(() => this.#context = null);
+    if (tls) this.#serveTls(tls);
     this.#sweep();
   }
 
@@ -181,49 +183,51 @@ export class HttpListener {
       clock.nowMs(),
       close,
     );
-    const parse = (): void => {
-      this.#connections.set(socket, connection);
-      this.#parser.emit("connection", socket);
+    const parse = (opened: net.Socket): void => {
+      this.#connections.set(socket = opened, connection);
+      this.#parser.emit("connection", opened);
     };
-    if (!tls) return parse();
+    if (!tls) return parse(raw);
+    const ends = addressPairOf(raw);
+    raw.once("close", () => this.#handshakes.delete(ends));
     // A connection that says nothing gets no TLS state.
     raw.once("data", (first: Uint8Array) => {
       raw.pause().unshift(first);
-      if (first[0] !== TLS_HANDSHAKE && tls.isOptional) {
-        parse();
+      if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
+        this.#handshakes.set(ends, parse);
+        this.#secure?.emit("connection", raw);
+      } else {
+        parse(raw);
         raw.resume();
-      } else socket = this.#secure(raw, tls, parse).once("close", close);
+      }
     });
   }
 
-  #secure(
-    raw: net.Socket,
+  /** New connections get the current certificates; established ones keep theirs. */
+  #serveTls(
     { source, onFailure }: NonNullable<HttpListenerOptions["tls"]>,
-    onSecure: () => void,
-  ): net.Socket {
-    const { cert, key, ca } = source.current();
-    this.#context ??= tls.createSecureContext({
-      cert,
-      key,
-      minVersion: "TLSv1.2",
-      ...ca === null ? {} : { ca },
-    });
-    const socket = new tls.TLSSocket(raw, {
-      isServer: true,
-      secureContext: this.#context,
+  ): void {
+    const context = (): tls.SecureContextOptions => {
+      const { cert, key, ca } = source.current();
+      return { cert, key, minVersion: "TLSv1.2", ...ca === null ? {} : { ca } };
+    };
+    const server = this.#secure = tls.createServer({
+      ...context(),
       requestCert: source.asksCallers,
       rejectUnauthorized: source.asksCallers,
       ALPNProtocols: ["http/1.1"],
+      handshakeTimeout: this.#options.limits.firstRequestMs,
+    }, (socket) => {
+      const parse = this.#handshakes.get(addressPairOf(socket));
+      socket.on("error", () => socket.destroy());
+      if (parse) parse(socket.setNoDelay(true));
+      else socket.destroy();
     });
-    const fail = (error: Error): void => {
-      onFailure(messageOf(error));
+    server.on("tlsClientError", (error, socket) => {
       socket.destroy();
-    };
-    return socket.on("error", fail).once("secure", () => {
-      socket.off("error", fail).on("error", () => socket.destroy());
-      socket.setNoDelay(true);
-      onSecure();
+      onFailure(messageOf(error));
     });
+    this.#unwatch = source.onChange(() => server.setSecureContext(context()));
   }
 
   /** `out` is null for a request to switch protocols, whose socket the parser has given up. */
@@ -264,7 +268,9 @@ export class HttpListener {
       answerRaw: (begin) => raw.begin = begin,
     });
     const { status, headers } = response;
-    if (out && headers.has("content-length")) {
+    if (
+      out && !raw.begin && (headers.has("content-length") || !response.body)
+    ) {
       const text = await response.text();
       out.writeHead(status, [...headers].flat()).end(text);
       // What the kernel has not taken waits as text, as bytes, and encrypted.
@@ -288,9 +294,17 @@ export class HttpListener {
         status === SWITCHING_PROTOCOLS ? socket : null,
       );
     } else if (response.body) await pipeBody(sink, response.body);
-    if (out) out.end();
+    // Over TLS, Deno never finishes a response whose end has no bytes.
+    if (out?.chunkedEncoding) out.end();
     else socket.destroySoon();
   }
+}
+
+/** A TLS socket shows its addresses, but not the socket under it. */
+function addressPairOf(
+  { remoteAddress, remotePort, localAddress }: net.Socket,
+): string {
+  return `${remoteAddress} ${remotePort} ${localAddress}`;
 }
 
 function headOf({ status, headers }: Response): string {

@@ -50,7 +50,13 @@ const TLS_PROBE_TIMEOUT_MS = 500;
  */
 export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
   const { tls } = options;
-  const clear = createPlaintextDialer();
+  const plain = createPlaintextDialer();
+  // The listener serves only HTTP/1.1.
+  const clear: PeerDialer = {
+    ...plain,
+    dial: (address, _version, signal) =>
+      plain.dial(address, "http/1.1", signal),
+  };
   const listen: PeerDialer["listen"] = (where, handler) =>
     listenBounded(options, where, handler);
   if (tls === null) return { ...clear, listen };

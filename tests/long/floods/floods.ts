@@ -6,6 +6,8 @@ export interface FloodTarget {
   readonly router: Deno.ConnectOptions;
   /** The Raft leader's API. */
   readonly api: Deno.ConnectOptions;
+  /** The Raft leader's peer port. */
+  readonly peers: Deno.ConnectOptions;
   /** The certificate of the API's authority, PEM. */
   readonly ca: string;
 }
@@ -90,6 +92,33 @@ export const FLOODS: readonly Flood[] = [
       await conn.read(HELD);
     },
   },
+  {
+    name: "requests for the page that are never read",
+    atOnce: 3000,
+    perSecond: 400,
+    play: async ({ api, ca }, connect) => {
+      const conn = await connect({ ...api, caCerts: [ca] });
+      await conn.write(
+        new TextEncoder().encode(
+          "GET /page/page.js HTTP/1.1\r\nhost: a\r\n\r\n".repeat(4),
+        ),
+      );
+      while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
+    },
+  },
+  ...(["api", "peers"] as const).map((port): Flood => ({
+    name: `unfinished handshakes (${port})`,
+    atOnce: 5000,
+    perSecond: 2000,
+    play: async (target, connect) => {
+      const conn = await connect(target[port]);
+      // The start of a TLS record of 16 KB.
+      await conn.write(
+        Uint8Array.of(0x16, 3, 1, 0x40, 0, ...new Uint8Array(8000)),
+      );
+      await conn.read(HELD);
+    },
+  })),
 ];
 
 /** The duration and intensity of a flood. */

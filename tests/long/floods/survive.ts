@@ -1,4 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
+import type { ClusterNode } from "../../kits/nodes/cluster.ts";
+import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import {
   checkLedger,
   IMPATIENT,
@@ -7,7 +9,6 @@ import {
   type PgClusterOptions,
   startLedger,
 } from "../../kits/postgres/mod.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import {
   type Flood,
@@ -19,6 +20,7 @@ import {
 import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
+const MAX_GROWTH_BYTES = 100 << 20;
 
 /** Options for a cluster that lets the floods in without TLS, and asks only {@linkcode STRANGER} for a password. */
 export const FLOODED: PgClusterOptions = {
@@ -64,8 +66,11 @@ async function outlive(
   const target = {
     router: { hostname: HOST, port },
     api: { hostname: HOST, port: Number(leader.api.split(":")[1]) },
+    peers: { hostname: HOST, port: Number(leader.raft.split(":")[1]) },
     ca: await Deno.readTextFile(authorityFileOf(leader)),
   };
+  const flooded = [before.primary.agent, leader];
+  const sizesBefore = flooded.map(residentBytes);
   const flooding = runFlood({ name: flood.name, target, ...size });
   const halfMs = 500 * size.seconds;
   await untilWritten(ledger, performance.now() + halfMs);
@@ -77,6 +82,11 @@ async function outlive(
   const { kind } = await post(before.primary, "/v1/switchover", {});
   assertEquals(kind, "ok");
   assert(await flooding > 0);
+  const grown = Math.max(
+    ...flooded.map((node, at) => residentBytes(node) - (sizesBefore[at] ?? 0)),
+  );
+  assert(grown < MAX_GROWTH_BYTES, `A node has grown by ${grown >> 20} MB`);
+  console.log(`A node has grown by at most ${grown >> 20} MB`);
   await ledger.untilAcknowledged(ROWS);
   await cluster.settled();
   const since = (await cluster.history()).filter(({ epoch }) =>
@@ -84,6 +94,11 @@ async function outlive(
   );
   assertEquals(since.map(({ kind }) => kind), ["switchover"]);
   assertSound(await checkLedger(cluster, ledger));
+}
+
+function residentBytes(node: ClusterNode): number {
+  const status = Deno.readTextFileSync(`/proc/${node.process().pid}/status`);
+  return 1024 * Number(/^VmRSS:\s+(\d+)/m.exec(status)?.[1]);
 }
 
 /** Keeps waiting for acknowledged rows until the given time. */
