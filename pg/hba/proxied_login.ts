@@ -37,6 +37,8 @@ export type HbaBypass =
   /** No rule matches the client's address. */
   | { readonly kind: "no_entry" }
   | { readonly kind: "rejected" }
+  /** No rule admits the proxy's address. Behind NAT the server sees another one, which a rule may admit. */
+  | { readonly kind: "no_proxy_entry" }
   /** The rule for the proxy's address does not enforce the authentication that the client's rule requires. */
   | { readonly kind: "differs"; readonly asked: string; readonly seen: string }
   /** A guarded role matches a rule that does not name it or that allows every address. */
@@ -55,15 +57,87 @@ interface MatchPair {
   readonly seen: RuleOutcome | undefined;
 }
 
+/** Each rule that may be the first to match an address; undefined stands for none. */
+function possibleOutcomes(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+  origin: HbaOrigin,
+): (RuleOutcome | undefined)[] {
+  const outcomes: RuleOutcome[] = [];
+  for (const rule of rules) {
+    const fit = allOf(
+      matchEncryption(rule, proxied),
+      matchLogin(rule, proxied.login),
+      matchHbaAddress(rule.address, origin),
+    );
+    if (fit === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
+    outcomes.push(outcomeOf(rule, proxied.login));
+    if (fit === "yes") return outcomes;
+  }
+  return [...outcomes, undefined];
+}
+
+function outcomeOf(rule: ParsedHbaRule, login: HbaLogin): RuleOutcome {
+  return {
+    method: rule.method,
+    options: rule.options,
+    isNamed: namesRoleAndAddress(rule, login),
+  };
+}
+
+/** Whether a rule may admit the client's own address without any proof. */
+export function mayTrustClient(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): boolean {
+  return possibleOutcomes(rules, proxied, proxied.client).some((one) =>
+    one?.method === "trust"
+  );
+}
+
+/** Refuses what no rule can admit. It does not rely on the server, which may see another address than the proxy's. */
+function findRefusal(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  const admitting = (origin: HbaOrigin): RuleOutcome[] =>
+    possibleOutcomes(rules, proxied, origin).flatMap((one) =>
+      one && admitsLogin(one) ? [one] : []
+    );
+  const own = admitting(proxied.client);
+  if (own.length === 0) {
+    return {
+      kind: possibleOutcomes(rules, proxied, proxied.client).at(-1)
+        ? "rejected"
+        : "no_entry",
+    };
+  }
+  if (
+    proxied.guarded.includes(proxied.login.user) &&
+    own.some(({ isNamed }) => !isNamed)
+  ) return { kind: "guarded" };
+  return admitting(proxied.seen).length === 0
+    ? { kind: "no_proxy_entry" }
+    : null;
+}
+
 /**
- * Checks whether the rules admit a client through the proxy that they would refuse on a direct connection. For each
- * address the first matching rule applies. If a match is undecidable, both cases are checked.
+ * Checks whether the rules may admit a client through the proxy that they would refuse on a direct connection. The
+ * client's own address decides first.
  *
  * @param rules The server's rules.
  * @param proxied The login and its two addresses.
  * @returns The reason to refuse the login, or null.
  */
 export function findHbaBypass(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  return findRefusal(rules, proxied) ?? compareAddresses(rules, proxied);
+}
+
+/** For each address the first matching rule applies. If a match is undecidable, both cases are checked. */
+function compareAddresses(
   rules: readonly ParsedHbaRule[],
   proxied: ProxiedLogin,
 ): HbaBypass | null {
@@ -84,14 +158,13 @@ export function findHbaBypass(
     for (const finding of open.values()) {
       if (isFor === "maybe") keep(finding);
       for (const one of applyRule(finding, rule, proxied)) {
-        const bypass = one.seen && compareMatches(one, proxied);
+        const bypass = one.seen && compareMatches(one);
         if (bypass) return bypass;
         if (!one.seen || !one.client) keep(one);
       }
     }
     open = next;
   }
-  // If no rule admits the proxy's address, the server refuses the login itself.
   const isIn = [...open.values()].some(({ client, seen }) =>
     client === undefined && seen !== undefined && admitsLogin(seen)
   );
@@ -136,17 +209,21 @@ export function findEncryptedHbaBypass(
   if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) {
     return { kind: "differs", asked: "unknown", seen: "unknown" };
   }
+  const refusals: (HbaBypass | null)[] = [];
   for (const user of allUsers) {
     for (const database of allDatabases) {
       for (const isPhysical of [false, true]) {
         const login = { user, database, isPhysical };
         const one = { ...proxied, login, guarded: [] };
-        const bypass = findHbaBypass(rules, one);
+        const bypass = compareAddresses(rules, one);
         if (bypass) return bypass;
+        refusals.push(findRefusal(rules, one));
       }
     }
   }
-  return null;
+  if (refusals.includes(null)) return null;
+  return refusals.find((one) => one?.kind === "no_proxy_entry") ??
+    refusals[0] ?? null;
 }
 
 function applyRule(
@@ -154,11 +231,7 @@ function applyRule(
   rule: ParsedHbaRule,
   { client, seen, login }: ProxiedLogin,
 ): MatchPair[] {
-  const outcome: RuleOutcome = {
-    method: rule.method,
-    options: rule.options,
-    isNamed: namesRoleAndAddress(rule, login),
-  };
+  const outcome = outcomeOf(rule, login);
   const after = (
     former: RuleOutcome | undefined,
     origin: HbaOrigin,
@@ -174,17 +247,11 @@ function applyRule(
 }
 
 /** Compares the matches of the two addresses. Returns null while either has no match yet. */
-function compareMatches(
-  { client, seen }: MatchPair,
-  { login, guarded }: ProxiedLogin,
-): HbaBypass | null {
+function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
   if (client === undefined || seen === undefined || !admitsLogin(seen)) {
     return null;
   }
   if (!admitsLogin(client)) return { kind: "rejected" };
-  if (guarded.includes(login.user) && !client.isNamed) {
-    return { kind: "guarded" };
-  }
   if (client.method === "trust") return null;
   const isSame = client.method === seen.method &&
     client.options === seen.options;

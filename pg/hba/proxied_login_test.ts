@@ -52,9 +52,18 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all all 10.0.0.2/32 trust", {}, "no_entry"],
   ["host all all samehost trust", { isSame: "yes" }, "no_entry"],
   ["host all all samenet trust", { isSame: "maybe" }, "no_entry"],
-  ["host all all samehost trust", {}, "fine"],
-  // Whom the server refuses by itself needs no other refusal.
-  ["host all all 10.9.0.0/16 trust", {}, "fine"],
+  // Behind NAT the server sees another address than the router's, so nothing is left to it.
+  ["host all all samehost trust", {}, "no_entry"],
+  ["host all all 10.9.0.0/16 trust", {}, "no_proxy_entry"],
+  [
+    "host all all 10.9.9.9/32 reject\nhost all all 10.7.0.1/32 md5",
+    {},
+    "rejected",
+  ],
+  ["host all all 10.9.0.0/16 md5\nhost all all 10.7.0.1/32 md5", {
+    user: "postgres",
+  }, "guarded"],
+  ["host all +staff 10.0.0.0/8 md5", {}, "fine"],
   ["host all all 10.9.0.0/16 reject\nhost all all all md5", {}, "rejected"],
   [
     "host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256",
@@ -84,37 +93,6 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
     seen: "2001:db8:1::1",
   }, "fine"],
   ["host all all 2001:db8::/32 trust", { seen: "2001:db8:1::1" }, "no_entry"],
-  // Databases and roles.
-  ["host other all 10.0.0.2/32 trust", {}, "fine"],
-  ["host shop,other all 10.0.0.2/32 trust", {}, "no_entry"],
-  ["host shop, other all 10.0.0.2/32 trust", {}, "no_entry"],
-  ["host sameuser all 10.0.0.2/32 trust", {}, "fine"],
-  ["host sameuser all 10.0.0.2/32 trust", { database: "app" }, "no_entry"],
-  ["host samerole all 10.0.0.2/32 trust", {}, "no_entry"],
-  ['host "sameuser" all 10.0.0.2/32 trust', { database: "app" }, "fine"],
-  ['host "sameuser" all 10.0.0.2/32 trust', {
-    database: "sameuser",
-  }, "no_entry"],
-  ["host all +staff 10.0.0.2/32 trust", {}, "no_entry"],
-  ['host all "+staff" 10.0.0.2/32 trust', {}, "fine"],
-  ["host all /^app 10.0.0.2/32 trust", {}, "no_entry"],
-  ["host all @admins 10.0.0.2/32 trust", {}, "no_entry"],
-  ['host all "a ""b"", c" 10.0.0.2/32 trust', { user: 'a "b", c' }, "no_entry"],
-  ["host all all 10.0.0.2/32 trust # host all all all md5", {}, "no_entry"],
-  ["# host all all 10.0.0.2/32 trust", {}, "fine"],
-  // Replication.
-  ["host all all 10.0.0.2/32 trust", { isPhysical: true }, "fine"],
-  ["host replication all 10.0.0.2/32 trust", { isPhysical: true }, "no_entry"],
-  ["host replication all 10.0.0.2/32 trust", {
-    database: "replication",
-  }, "fine"],
-  // Encryption.
-  ["hostssl all all 10.0.0.2/32 trust", {}, "fine"],
-  ["hostssl all all 10.0.0.2/32 trust", { encryption: "tls" }, "no_entry"],
-  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "tls" }, "fine"],
-  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "gss" }, "no_entry"],
-  ["hostgssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "no_entry"],
-  ["hostnogssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "fine"],
   // What can't be known: names of hosts, and rules in other files.
   [
     "host all all .example.com md5\nhost all all all scram-sha-256",
@@ -146,7 +124,70 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ],
 ];
 
-for (const [text, trial, expected] of CASES) {
+/** Whether a rule for the router's address applies to a login. Rules with md5 for everybody follow it. */
+const MATCHES: typeof CASES = [
+  // Databases and roles.
+  ["host other all 10.0.0.2/32 trust", {}, "fine"],
+  ["host shop,other all 10.0.0.2/32 trust", {}, "md5 but trust"],
+  ["host shop, other all 10.0.0.2/32 trust", {}, "md5 but trust"],
+  ["host sameuser all 10.0.0.2/32 trust", {}, "fine"],
+  ["host sameuser all 10.0.0.2/32 trust", { database: "app" }, "md5 but trust"],
+  ["host samerole all 10.0.0.2/32 trust", {}, "md5 but trust"],
+  ['host "sameuser" all 10.0.0.2/32 trust', { database: "app" }, "fine"],
+  ['host "sameuser" all 10.0.0.2/32 trust', {
+    database: "sameuser",
+  }, "md5 but trust"],
+  ["host all +staff 10.0.0.2/32 trust", {}, "md5 but trust"],
+  ['host all "+staff" 10.0.0.2/32 trust', {}, "fine"],
+  ["host all /^app 10.0.0.2/32 trust", {}, "md5 but trust"],
+  ["host all @admins 10.0.0.2/32 trust", {}, "md5 but trust"],
+  [
+    'host all "a ""b"", c" 10.0.0.2/32 trust',
+    { user: 'a "b", c' },
+    "md5 but trust",
+  ],
+  [
+    "host all all 10.0.0.2/32 trust # host all all all md5",
+    {},
+    "md5 but trust",
+  ],
+  ["# host all all 10.0.0.2/32 trust", {}, "fine"],
+  // Replication.
+  ["host all all 10.0.0.2/32 trust", { isPhysical: true }, "fine"],
+  [
+    "host replication all 10.0.0.2/32 trust",
+    { isPhysical: true },
+    "md5 but trust",
+  ],
+  ["host replication all 10.0.0.2/32 trust", {
+    database: "replication",
+  }, "fine"],
+  // Encryption.
+  ["hostssl all all 10.0.0.2/32 trust", {}, "fine"],
+  ["hostssl all all 10.0.0.2/32 trust", { encryption: "tls" }, "md5 but trust"],
+  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "tls" }, "fine"],
+  [
+    "hostnossl all all 10.0.0.2/32 trust",
+    { encryption: "gss" },
+    "md5 but trust",
+  ],
+  [
+    "hostgssenc all all 10.0.0.2/32 trust",
+    { encryption: "gss" },
+    "md5 but trust",
+  ],
+  ["hostnogssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "fine"],
+];
+const REST = "\nhost all all all md5\nhost replication all all md5";
+
+for (
+  const [text, trial, expected] of [
+    ...CASES,
+    ...MATCHES.map(([text, trial, expected]) =>
+      [text + REST, trial, expected] as const
+    ),
+  ]
+) {
   const who = JSON.stringify(trial);
   Deno.test(`findHbaBypass() holds a client against "${text}" ${who}`, () => {
     assertEquals(objectionOf(text, trial), expected);
@@ -173,6 +214,8 @@ const HIDDEN: readonly (readonly [string, string])[] = [
     "no_entry",
   ],
   ["hostssl replication all 10.0.0.0/24 trust", "no_entry"],
+  ["hostssl all all 10.7.0.1/32 md5", "no_entry"],
+  ["hostssl all all 10.9.0.0/16 md5", "no_proxy_entry"],
   [
     "hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256",
     "rejected",

@@ -262,7 +262,11 @@ export function upstreamConninfo(
     // On Linux this also limits the unanswered keepalives.
     tcp_user_timeout: String(timeoutMs),
     ...options.tls
-      ? { sslmode: "verify-ca", sslrootcert: tlsPaths(options).ca }
+      ? {
+        sslmode: "verify-full",
+        channel_binding: "require",
+        sslrootcert: tlsPaths(options).ca,
+      }
       : {},
   };
 }

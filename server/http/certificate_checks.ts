@@ -55,7 +55,7 @@ export function checkCertificate(
   if (material.ca !== null) {
     checkChain(files, own, chain, parseCertificates(material.ca), now);
   }
-  checkName(files, own, name);
+  checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
   return own;
 }
@@ -154,8 +154,9 @@ function checkAuthority(
   );
 }
 
-function checkName(
-  { section, cert }: TlsFiles,
+/** @throws {TlsError} If a certificate does not name the host by which others reach this node. */
+export function checkCertificateName(
+  { section, cert }: Pick<TlsFiles, "section" | "cert">,
   own: X509Certificate,
   { host, setting }: TlsName,
 ): void {

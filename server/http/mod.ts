@@ -9,6 +9,7 @@ export { BODY_TIMEOUT_MS, parseJsonObject } from "./body.ts";
 export {
   type CertificateUsage,
   checkCertificate,
+  checkCertificateName,
   type TlsName,
 } from "./certificate_checks.ts";
 export {

@@ -1,7 +1,9 @@
+import { X509Certificate } from "node:crypto";
 import type { Clock } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import {
   type CertificateUsage,
+  checkCertificateName,
   openTlsStore,
   readTlsFiles,
   TlsError,
@@ -55,6 +57,30 @@ function apiTlsRequirement({ api }: NodeConfig): TlsRequirement | null {
   };
 }
 
+/** The identifiers of Ed25519 and Ed448 where a signature begins. Such signatures have no hash. */
+const EDDSA_SIGNATURE = /06032b65(?:700341|710373)00/;
+
+/** Standbys and routers check the name of PostgreSQL's certificate, and bind SCRAM to its hash. */
+async function checkPostgresCertificate(
+  { postgresql }: NodeConfig,
+): Promise<void> {
+  const { tlsCert: cert, advertise, managed } = postgresql;
+  // The agent says why a file can't be read.
+  const own = cert && managed &&
+    await Deno.readTextFile(cert).then((pem) => new X509Certificate(pem)).catch(
+      () => null,
+    );
+  if (!own) return;
+  checkCertificateName({ section: "postgresql", cert }, own, {
+    host: advertise.host,
+    setting: "postgresql.advertise",
+  });
+  if (!EDDSA_SIGNATURE.test(own.raw.subarray(-125).toString("hex"))) return;
+  throw new TlsError(
+    `postgresql.tls_cert: the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
+  );
+}
+
 /**
  * Checks the certificates that a configuration names.
  *
@@ -65,13 +91,21 @@ export async function certificateProblems(
   config: NodeConfig,
 ): Promise<{ setting: string; message: string }[]> {
   const problems: { setting: string; message: string }[] = [];
-  for (
-    const wanted of [peerTlsRequirement(config), apiTlsRequirement(config)]
-  ) {
-    if (wanted === null) continue;
+  const checks = [peerTlsRequirement(config), apiTlsRequirement(config)].map(
+    (wanted) => async () => {
+      if (wanted) {
+        await verifyTls(
+          wanted.files,
+          await readTlsFiles(wanted.files),
+          wanted.use,
+          new Date(),
+        );
+      }
+    },
+  );
+  for (const check of [...checks, () => checkPostgresCertificate(config)]) {
     try {
-      const material = await readTlsFiles(wanted.files);
-      await verifyTls(wanted.files, material, wanted.use, new Date());
+      await check();
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
       const { message } = error;
@@ -93,6 +127,7 @@ export async function openCertificates(
   config: NodeConfig,
   clock: Clock,
 ): Promise<Certificates> {
+  await checkPostgresCertificate(config);
   const peers = await open(peerTlsRequirement(config), clock);
   try {
     return { peers, api: await open(apiTlsRequirement(config), clock) };

@@ -36,6 +36,7 @@ import {
   type ThreadPool,
   type ThreadPoolEvent,
 } from "./thread_pool.ts";
+import { readTls } from "../../pg/instance/mod.ts";
 
 /** A routing table, and the pg_hba rules that it names by version. */
 export interface Routes {
@@ -150,6 +151,9 @@ export class Router {
         read_only: await addressFor(settings.readOnly),
       },
     });
+    // The first clients must find them loaded, or their TLS would pass through.
+    router.#hasCertificates = certificates !== null &&
+      await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
     const { signal } = router.#stopping;
     const onChange = (): void => {

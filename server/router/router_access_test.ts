@@ -4,6 +4,7 @@ import {
   fakeServerOf,
   GREETING_BYTES,
   openRouterFixture,
+  protocolMessage,
   type RouterFixture,
   startupPacket,
   type TestConnection,
@@ -157,6 +158,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
           synchronousMode: "quorum",
           maximumLagBytes: 0,
           stallTimeoutMs: 5000,
+          kvQuotaBytes: 1 << 26,
         },
         hba: [{ name: "a", rule }],
         author: "",
@@ -194,4 +196,29 @@ Deno.test("a login that is sent along with a request for TLS reaches no server",
   await scene.until(({ refused }) => refused.bad_startup + server.count() > 0);
   assertEquals(server.count(), 0);
   assertStringIncludes(await client.rest(), "data follows");
+});
+
+Deno.test("a client whose rule asks for a password does not get in where the server trusts the router, as behind NAT", async () => {
+  await using scene = await openBehindBalancer(
+    "host all all all scram-sha-256",
+  );
+  const client = await dialFrom(scene, FOREIGN);
+  await client.send(startupPacket());
+  const server = await fakeServerOf(scene, 1).session();
+  assertStringIncludes(
+    await client.rest(),
+    "but not the address from which the server sees the router",
+  );
+  assertEquals(await server.rest(), "");
+  const eager = await dialFrom(scene, FOREIGN);
+  await eager.send(
+    Uint8Array.of(
+      ...startupPacket(),
+      ...protocolMessage("Q", "drop table t\0"),
+    ),
+  );
+  assertStringIncludes(
+    await eager.rest(),
+    "before it was asked for a password",
+  );
 });

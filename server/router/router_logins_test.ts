@@ -4,6 +4,8 @@ import {
   fakeServerOf,
   GREETING_BYTES,
   openRouterFixture,
+  protocolMessage,
+  serverGreeting,
   type TestConnection,
   TLS_REQUEST_PACKET,
 } from "../../tests/kits/server/router/router_kit.ts";
@@ -94,4 +96,23 @@ Deno.test("clients of one address that say nothing don't shut others out", async
   await scene.until(({ opening }) => opening === 0);
   const { client } = await establishSession(scene);
   assert(client);
+});
+
+Deno.test("a login whose client is silent makes room for one that waits, and one whose server is slow does not", async () => {
+  await using scene = await openRouterFixture({
+    maxLogins: 4,
+    waitTimeoutMs: 60_000,
+    startupTimeoutMs: 60_000,
+  });
+  const server = fakeServerOf(scene, 1);
+  const patient = await scene.login();
+  const slow = await server.next();
+  const silent = await scene.login();
+  await (await server.next()).send(protocolMessage("R", "\0\0\0\x03"));
+  const honest = await scene.login();
+  await silent.rest();
+  await server.session();
+  await honest.take(GREETING_BYTES);
+  await slow.send(serverGreeting(7, 7));
+  await patient.take(GREETING_BYTES);
 });

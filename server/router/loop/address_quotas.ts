@@ -20,8 +20,13 @@ export type Quota = typeof QUOTAS[number];
 export interface AddressQuotas {
   /** The slot of an address. An IPv6 /64 network counts as one address. */
   slotOf(host: string): number;
-  /** Takes one unit of a quota. Returns false if that exceeds `inAll` in total or `forOne` for this address. */
-  claim(quota: Quota, slot: number, inAll: number, forOne?: number): boolean;
+  /**
+   * Takes one unit of a quota, if this address has fewer than are free. So one address gets half of `inAll`, two get a
+   * third each, and some are left for the next.
+   */
+  claim(quota: Quota, slot: number, inAll: number): boolean;
+  /** How many units are taken in all. */
+  count(quota: Quota): number;
   /** Releases one unit. */
   release(quota: Quota, slot: number): void;
   /** Counts a cancel request with an unknown key. Returns false if the rate limit is reached. */
@@ -77,13 +82,16 @@ export function openAddressQuotas(
       const bytes = ipBytes(host) ?? new Uint8Array();
       return seededHash(seed, bytes.subarray(0, NETWORK_BYTES)) % SLOTS;
     },
-    claim: (quota, slot, inAll, forOne = Math.ceil(inAll / 2)) => {
+    claim: (quota, slot, inAll) => {
       const base = baseOf(quota);
-      if (!take(base + 1 + slot, forOne)) return false;
+      if (!take(base + 1 + slot, inAll - Atomics.load(words, base))) {
+        return false;
+      }
       if (take(base, inAll)) return true;
       Atomics.sub(words, base + 1 + slot, 1);
       return false;
     },
+    count: (quota) => Atomics.load(words, baseOf(quota)),
     release: (quota, slot) => {
       const base = baseOf(quota);
       Atomics.sub(words, base + 1 + slot, 1);

@@ -21,7 +21,7 @@ Deno.test("an address has the same place in all threads, and a network of 64 bit
   assertNotEquals(one.slotOf("2001:db8::1"), one.slotOf("2001:db8:0:1::1"));
 });
 
-Deno.test("claim() gives one address half of what there is, and again what was given back", () => {
+Deno.test("claim() gives one address half of what there is, and leaves some for the next", () => {
   const memory = new SharedArrayBuffer(ADDRESS_QUOTAS_BYTES);
   const [one, other] = [
     openAddressQuotas(memory, 0),
@@ -30,10 +30,11 @@ Deno.test("claim() gives one address half of what there is, and again what was g
   const claims = (slot: number): boolean[] =>
     [one, other, one].map(({ claim }) => claim("logins", slot, 4));
   assertEquals(claims(1), [true, true, false]);
-  assertEquals(claims(2), [true, true, false]);
-  assertEquals(claims(3), [false, false, false]);
-  one.release("logins", 2);
+  assertEquals(claims(2), [true, false, false]);
   assertEquals(claims(3), [true, false, false]);
+  assertEquals(claims(4), [false, false, false]);
+  one.release("logins", 2);
+  assertEquals(claims(4), [true, false, false]);
   assert(one.claim("waiting", 1, 4), "each is counted for itself");
 });
 

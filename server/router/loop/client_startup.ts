@@ -1,4 +1,8 @@
-import { formatHostPort } from "../../../base/mod.ts";
+import {
+  formatHostPort,
+  openFileLimit,
+  shareFiles,
+} from "../../../base/mod.ts";
 import {
   createBackendParser,
   createFrontendParser,
@@ -13,7 +17,6 @@ import {
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup } from "./connecting.ts";
 import { onHeldClientEvents } from "./holding.ts";
-import type { LoopSettings } from "./messages.ts";
 import { POLL_EVENT } from "./poller.ts";
 import { setReadAfter } from "./read_after.ts";
 import { refuseClient, sendPendingRefusal } from "./refusing.ts";
@@ -33,13 +36,10 @@ import {
 import { beginTls, endsTlsFor } from "./tls_login.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
-export const MAX_CLIENTS_IN_STARTUP = 1000;
-
-/** How many clients may be connected, with those that have not sent their startup packet yet. */
-export function maxClients({ maxConnections }: LoopSettings): number {
-  return maxConnections +
-    Math.min(MAX_CLIENTS_IN_STARTUP, Math.max(maxConnections, 32));
-}
+export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
+  1000,
+  Math.floor(shareFiles(openFileLimit()).router / 3),
+);
 const ENCRYPTION_REQUEST_BYTES = 8;
 
 /** Creates the session for a newly accepted client that was assigned to this loop. */
@@ -50,7 +50,7 @@ export function startClientSession(
   const { settings, nowMs, shared, counters } = loop;
   const slot = shared.quotas.slotOf(host);
   // Allow a burst from one address, but leave room for other addresses.
-  const limit = maxClients(settings);
+  const limit = settings.maxConnections + MAX_CLIENTS_IN_STARTUP;
   if (!shared.quotas.claim("opening", slot, limit)) {
     counters.refused.too_many += 1;
     shared.releaseClient(loop.index);
@@ -89,6 +89,8 @@ export function startClientSession(
     busySinceMs: nowMs,
     hasOpening: true,
     hasLogin: false,
+    isClientsTurn: false,
+    silentMs: 0,
     awaitsLogin: false,
     hasAsked: false,
     longResponses: 0,

@@ -9,7 +9,7 @@ import {
   withStartupParameter,
 } from "../wire/mod.ts";
 import { endIfPidIsStale } from "./cancels.ts";
-import type { RelayedConnection } from "./hba_check.ts";
+import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
 import { claimLoginSlot } from "./logins.ts";
 import { POLL_EVENT } from "./poller.ts";
@@ -38,7 +38,7 @@ import {
 } from "./state.ts";
 import { chooseTarget } from "./targets.ts";
 import { outcomeHint, terminateSession } from "./termination.ts";
-import { logInOverTls } from "./tls_login.ts";
+import { beginLogin } from "./tls_login.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
@@ -183,7 +183,13 @@ function* beginServerTls(
 ): RouterScript<void> {
   try {
     yield* requestTls(loop, server);
-    if (session.hasTls) yield* handshakeTls(loop, server, null);
+    if (session.hasTls) {
+      yield* handshakeTls(
+        loop,
+        server,
+        present(session.target, "a target").name,
+      );
+    }
   } catch (error) {
     session.script = null;
     return failConnect(loop, session, messageOf(error));
@@ -211,7 +217,20 @@ export function forwardStartup(
   const { asksEncryption, readable } = session;
   const login = readable?.login ?? null;
   const encryption = readable === null || session.hasTls ? "tls" : "none";
-  if (!asksEncryption && !checkHba(loop, session, encryption, login)) return;
+  const verdict = asksEncryption
+    ? null
+    : judgeClient(loop, session, encryption, login);
+  if (verdict?.kind === "refused") {
+    return refuseByHba(loop, session, verdict.why);
+  }
+  const needsProof = verdict?.needsProof ?? false;
+  if (needsProof && session.held.length > (readable?.startup.length ?? 0)) {
+    return refuseByHba(
+      loop,
+      session,
+      "the client has sent a message before it was asked for a password",
+    );
+  }
   const held = readable === null ? session.held : bytesOfRawText(
     startupPacketFor(session, readable) +
       rawTextOf(session.held, readable.startup.length),
@@ -226,19 +245,20 @@ export function forwardStartup(
     session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
     return setPollInterest(loop, server, POLL_EVENT.readable);
   }
-  if (session.hasTls) logInOverTls(loop, session, server, login?.user ?? "");
-  else startRelay(loop, session, server);
+  if (session.hasTls || needsProof) {
+    beginLogin(loop, session, server, needsProof);
+  } else startRelay(loop, session, server);
 }
 
-/** Checks the client's real address against pg_hba.conf. Returns why it may not reach its server; null if it may. */
-export function hbaObjection(
+/** Checks the client's real address against pg_hba.conf. */
+export function judgeClient(
   loop: RouterLoop,
   session: RouterSession,
   encryption: RelayedConnection["encryption"],
   login: Login | null,
-): string | null {
+): HbaVerdict {
   const { host, member } = present(session.target, "a target");
-  return loop.access.refuse({
+  return loop.access.judge({
     client: session.host,
     seen: loop.sockets.ownAddress(present(session.server, "a server").fd).host,
     server: host,
@@ -248,14 +268,13 @@ export function hbaObjection(
   }, loop.nowMs);
 }
 
-/** Refuses a client that fails that check. */
-function checkHba(...asked: Parameters<typeof hbaObjection>): boolean {
-  const why = hbaObjection(...asked);
-  if (why === null) return true;
-  const [loop, session] = asked;
+function refuseByHba(
+  loop: RouterLoop,
+  session: RouterSession,
+  why: string,
+): void {
   disconnectServer(loop, session);
   refuseClient(loop, session, "not_allowed", why);
-  return false;
 }
 
 const TAKES_GSS = "G".charCodeAt(0);
@@ -273,7 +292,10 @@ function onEncryptionAnswer(
   const [answer] = ONE_BYTE;
   if (got === 1 && answer !== REFUSES_ENCRYPTION) {
     const encryption = answer === TAKES_GSS ? "gss" : "tls";
-    if (!checkHba(loop, session, encryption, null)) return;
+    const verdict = judgeClient(loop, session, encryption, null);
+    if (verdict.kind === "refused") {
+      return refuseByHba(loop, session, verdict.why);
+    }
     // GSS sends no certificate, so one long message less is expected.
     if (encryption === "gss") session.longResponses = 1;
   }

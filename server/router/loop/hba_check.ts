@@ -7,6 +7,7 @@ import {
   type HbaOrigin,
   isInNetwork,
   matchHbaAddress,
+  mayTrustClient,
   parseHba,
   type ProxiedLogin,
 } from "../../../pg/hba/mod.ts";
@@ -45,9 +46,15 @@ export interface HbaCheck {
    * must not claim a local address.
    */
   mayClaimAddress(proxy: string, client: string, nowMs: number): boolean;
-  /** Returns why a client is rejected, in PostgreSQL's wording; null if it is allowed. */
-  refuse(connection: RelayedConnection, nowMs: number): string | null;
+  judge(connection: RelayedConnection, nowMs: number): HbaVerdict;
 }
+
+/** Whether a client may log in. */
+export type HbaVerdict =
+  /** `why` is in PostgreSQL's wording. */
+  | { readonly kind: "refused"; readonly why: string }
+  /** With `needsProof`, a server that asks for no password has applied another address's rule, as behind NAT. */
+  | { readonly kind: "admitted"; readonly needsProof: boolean };
 
 /** An address of this machine, and its network. */
 interface NetworkInterface {
@@ -94,22 +101,37 @@ export function createHbaCheck(settings: HbaCheckSettings): HbaCheck {
         isOwn(ipBytes(host) ?? new Uint8Array(), interfaces);
       return !isHere(client) || isHere(proxy);
     },
-    refuse: (connection, nowMs) => {
+    judge: (connection, nowMs) => {
+      const refused = (why: string): HbaVerdict => ({ kind: "refused", why });
       const interfaces = interfacesAt(nowMs);
       const client = originOf(connection.client, connection.server, interfaces);
       const seen = originOf(connection.seen, connection.server, interfaces);
+      if (!client || !seen) {
+        return refused(
+          `the router can't check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
+        );
+      }
       // A local client could also connect to the server directly from this machine's address.
-      if (!client || !seen || isOwn(client.address, interfaces)) return null;
+      if (isOwn(client.address, interfaces)) {
+        return { kind: "admitted", needsProof: false };
+      }
       const { encryption, login, hbaVersions } = connection;
       if (hbaVersions === null) {
-        return "the pg_hba rules of the server are changing: try again";
+        return refused(
+          "the pg_hba rules of the server are changing: try again",
+        );
       }
+      let needsProof = login !== null;
       for (const version of hbaVersions) {
-        const check = checks.get(version) ?? ofFile;
-        const objection = check({ client, seen, encryption }, login);
-        if (objection) return describeObjection(objection, connection);
+        const { objection, mayTrust } = (checks.get(version) ?? ofFile)({
+          client,
+          seen,
+          encryption,
+        }, login);
+        if (objection) return refused(describeObjection(objection, connection));
+        needsProof &&= !mayTrust;
       }
-      return null;
+      return { kind: "admitted", needsProof };
     },
   };
 }
@@ -118,7 +140,7 @@ export function createHbaCheck(settings: HbaCheckSettings): HbaCheck {
 type RuleCheck = (
   detour: Omit<ProxiedLogin, "login" | "guarded">,
   login: Login | null,
-) => HbaBypass | null;
+) => { readonly objection: HbaBypass | null; readonly mayTrust: boolean };
 
 function createRuleCheck(
   { ownHba = "", guarded }: HbaCheckSettings,
@@ -128,18 +150,22 @@ function createRuleCheck(
   const answers = new Map<string, HbaBypass | null>();
   return (detour, login) => {
     if (login !== null) {
-      return findHbaBypass(rules, { ...detour, login, guarded });
+      const proxied = { ...detour, login, guarded };
+      return {
+        objection: findHbaBypass(rules, proxied),
+        mayTrust: mayTrustClient(rules, proxied),
+      };
     }
     const key =
       [detour.client, detour.seen].flatMap((origin) =>
         rules.map(({ address }) => matchHbaAddress(address, origin)[0])
       ).join("") + detour.encryption;
     const known = answers.get(key);
-    if (known !== undefined) return known;
+    if (known !== undefined) return { objection: known, mayTrust: true };
     const answer = findEncryptedHbaBypass(rules, detour);
     if (answers.size >= MAX_ANSWERS) answers.clear();
     answers.set(key, answer);
-    return answer;
+    return { objection: answer, mayTrust: true };
   };
 }
 
@@ -217,6 +243,8 @@ function describeObjection(
       return `no pg_hba.conf entry for ${who}`;
     case "rejected":
       return `pg_hba.conf rejects connection for ${who}`;
+    case "no_proxy_entry":
+      return `pg_hba.conf admits ${who}, but not the router's host "${seen}"`;
     case "guarded":
       return `no pg_hba.conf entry names both role and address for ${who}`;
     case "differs":

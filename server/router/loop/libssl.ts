@@ -45,6 +45,7 @@ const LIBSSL_SYMBOLS = {
   SSL_new: GET,
   SSL_free: FREE,
   SSL_set_fd: { parameters: ["pointer", "i32"], result: "i32" },
+  SSL_set1_host: { parameters: ["pointer", "buffer"], result: "i32" },
   SSL_set_accept_state: FREE,
   SSL_set_connect_state: FREE,
   SSL_do_handshake: OF_POINTER,

@@ -13,7 +13,6 @@ import {
 } from "./cancels.ts";
 import {
   MAX_CLIENTS_IN_STARTUP,
-  maxClients,
   startClientSession,
 } from "./client_startup.ts";
 import { endOldSessions, retryWaitingSessions } from "./connecting.ts";
@@ -125,8 +124,8 @@ export async function runRouterLoop(
         loop.poller.closeRemoved();
       }
       if (loop.nowMs - sweptMs < SWEEP_MS) continue;
+      sweepSessions(loop, loop.nowMs - sweptMs);
       sweptMs = loop.nowMs;
-      sweepSessions(loop);
       loop.poller.closeRemoved();
       if (loop.pausedUntilMs > 0) resumeAccepting(loop);
     }
@@ -157,9 +156,8 @@ function boundByFiles(
   emit: (event: ThreadEvent) => void,
 ): LoopSettings {
   const limit = openFileLimit();
-  const files = shareFiles(limit).router;
   const fitting = Math.floor(
-    Math.max((files - MAX_CLIENTS_IN_STARTUP) / 2, files / 3),
+    (shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2,
   );
   if (fitting >= settings.maxConnections) return settings;
   const maxConnections = Math.max(1, fitting);
@@ -306,7 +304,7 @@ function acceptSome(
 function assignClient(loop: RouterLoop, client: HandedClient): void {
   const { shared, settings, libc } = loop;
   const clients = shared.clients().reduce((sum, count) => sum + count, 0);
-  if (clients >= maxClients(settings)) {
+  if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
     loop.counters.refused.too_many += 1;
     libc.call.close(client.fd);
     return;

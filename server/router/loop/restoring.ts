@@ -19,7 +19,7 @@ import {
   unnamedStatementOf,
 } from "../wire/mod.ts";
 import {
-  hbaObjection,
+  judgeClient,
   openServerEndpoint,
   READ_ONLY_SETTING,
   startupPacketFor,
@@ -160,7 +160,7 @@ function* connectAgain(
   }
   if (session.hasTls) {
     yield* requestTls(loop, server);
-    yield* handshakeTls(loop, server, null);
+    yield* handshakeTls(loop, server, target.name);
   }
   session.deadlineMs = deadlineMs;
   return server;
@@ -178,13 +178,16 @@ export function* moveSession(
   const { login, credential, frontend } = readable;
   const { member, epoch } = target;
   const end = yield* connectAgain(loop, session, target);
-  const objection = hbaObjection(
+  const verdict = judgeClient(
     loop,
     session,
     session.hasTls ? "tls" : "none",
     login,
   );
-  if (objection !== null) throw new MoveRefusal(objection);
+  if (verdict.kind === "refused") throw new MoveRefusal(verdict.why);
+  if (verdict.needsProof && credential?.kind === "none") {
+    throw new MoveRefusal("pg_hba.conf now asks for a password");
+  }
   const { lsn } = snapshot;
   // The session must not see an older state than it has seen.
   const isBehind = epoch === 0 &&

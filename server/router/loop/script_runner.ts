@@ -155,13 +155,13 @@ export function openSocketLine(
   };
 }
 
-/** Makes the TLS handshake: with a client whose first bytes were read, or with a server. */
+/** Makes the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
 export function* handshakeTls(
   loop: RouterLoop,
   end: Endpoint,
-  hello: Uint8Array | null,
+  peer: Uint8Array | string,
 ): RouterScript<void> {
-  loop.sockets.startTls(end.fd, hello);
+  loop.sockets.startTls(end.fd, peer);
   for (;;) {
     const awaited = loop.sockets.handshake(end.fd);
     if (awaited === "done") return;

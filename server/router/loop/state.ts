@@ -192,6 +192,9 @@ export interface RouterSession {
   hasOpening: boolean;
   /** Whether the session holds a login slot. */
   hasLogin: boolean;
+  /** Whether its relayed login waits for the client, and for how long its login has done so. */
+  isClientsTurn: boolean;
+  silentMs: number;
   /** Whether the session waits only for a login slot. */
   awaitsLogin: boolean;
   /**

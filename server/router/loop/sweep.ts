@@ -7,16 +7,30 @@ import { resumeScript } from "./script_runner.ts";
 import {
   closeRouterSession,
   type Endpoint,
+  logRateLimited,
   releaseLoginSlot,
   type RouterLoop,
   type RouterSession,
 } from "./state.ts";
 import { terminateSession } from "./termination.ts";
+import { isSilentLogin } from "./logins.ts";
 
 /** Enforces all timeouts and retries the waiting sessions. */
-export function sweepSessions(loop: RouterLoop): void {
+export function sweepSessions(loop: RouterLoop, passedMs: number): void {
   loop.isCalm = loop.cancelConnections.size === 0;
-  for (const session of [...loop.sessions]) sweepSession(loop, session);
+  for (const session of [...loop.sessions]) {
+    if (session.hasLogin) loop.isCalm = false;
+    if (!session.hasLogin || !isSilentLogin(loop, session, passedMs)) {
+      sweepSession(loop, session);
+    } else {
+      loop.counters.refused.startup_timeout += 1;
+      closeRouterSession(loop, session);
+      logRateLimited(loop, "info", "The router closed a session", {
+        client: session.from,
+        detail: "it did not go on with its login while others waited",
+      });
+    }
+  }
   for (const connection of [...loop.cancelConnections]) {
     if (connection.deadlineMs <= loop.nowMs) {
       closeCancelConnection(loop, connection);

@@ -8,6 +8,7 @@ import {
 import {
   encodeClientRefusal,
   encodeRawMessage,
+  rawIntegerAt,
   rawTextOf,
 } from "../wire/mod.ts";
 import { POLL_EVENT } from "./poller.ts";
@@ -51,13 +52,14 @@ export function beginTls(loop: RouterLoop, session: RouterSession): void {
   runSessionScript(loop, session, "negotiating", accept());
 }
 
-/** Starts relaying, after the router has answered the server's request for SCRAM, if that comes. */
-export function logInOverTls(
+/** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
+export function beginLogin(
   loop: RouterLoop,
   session: RouterSession,
   end: Endpoint,
-  user: string,
+  needsProof: boolean,
 ): void {
+  const user = session.readable?.login?.user ?? "";
   const client = openSocketLine(loop, session, session.client);
   const server = openSocketLine(loop, session, end);
   function* logIn(): RouterScript<void> {
@@ -73,12 +75,18 @@ export function logInOverTls(
         `The router passes a client's certificate on if the host name begins with "${loop.settings.passthroughName}.".`;
       first = { type: "E", body: `${first.body.slice(0, -1)}H${hint}\0\0` };
     }
-    if (!isScramRequest(first)) forClient = encodeRawMessage(first);
-    else if (session.readable) {
+    if (needsProof && first.type === "R" && rawIntegerAt(first.body, 0) === 0) {
+      throw new Error(
+        `pg_hba.conf asks host "${session.host}" for a password, but not the address from which the server sees the router`,
+      );
+    }
+    if (!session.hasTls || !isScramRequest(first)) {
+      forClient = encodeRawMessage(first);
+    } else if (session.readable) {
       session.readable.credential = yield* relayScram({
         client,
         server,
-        ownHash: loop.sockets.certificateHash(session.client.fd),
+        ownHash: loop.sockets.certificateHash(session.client.fd) || null,
         serverHash: loop.sockets.certificateHash(end.fd),
         findVerifier: verifierLookup(loop, session, user),
       }, first.body);

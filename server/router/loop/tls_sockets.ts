@@ -21,11 +21,11 @@ export interface TlsSockets extends Sockets {
   /** Loads certificates and `ssl_…` parameters for later connections. It throws if OpenSSL is missing or refuses them. */
   configure(files: RouterCertificates, parameters: TlsParameters): void;
   hasCertificates(): boolean;
-  /** Puts TLS on a socket: as its server, which has read the client's first bytes, or with null as its client. */
-  startTls(fd: number, hello: Uint8Array | null): void;
+  /** Puts TLS on a socket: as its server, which has read the client's first bytes, or as the client of a server with this name. */
+  startTls(fd: number, peer: Uint8Array | string): void;
   /** Continues the handshake, and says what it waits for. It throws if that has failed. */
   handshake(fd: number): "readable" | "writable" | "done";
-  /** The hash of the TLS server's certificate for channel binding; null if its algorithm has none (RFC 5929). */
+  /** The hash of the TLS server's certificate for channel binding; empty if its algorithm has none (RFC 5929), null without TLS. */
   certificateHash(fd: number): RawText | null;
   /** Call it when a socket is closed. */
   forget(fd: number): void;
@@ -146,7 +146,7 @@ function configure(
 function certificateHash(
   { symbols: ssl }: Libssl,
   connection: Deno.PointerValue,
-): RawText | null {
+): RawText {
   const certificate = ssl.SSL_is_server(connection) === 1
     ? ssl.SSL_get_certificate(connection)
     : ssl.SSL_get0_peer_certificate(connection);
@@ -160,7 +160,7 @@ function certificateHash(
   const hash = new Uint8Array(MAX_HASH_BYTES);
   if (digest !== null) ssl.X509_digest(certificate, digest, hash, size);
   ssl.ERR_clear_error();
-  return size[0] ? rawTextOf(hash, 0, size[0]) : null;
+  return rawTextOf(hash, 0, size[0] ?? 0);
 }
 
 /** Translates a failed read or write to the results of {@linkcode Sockets}. */
@@ -221,17 +221,22 @@ export function withTls(plain: Sockets): TlsSockets {
     ...plain,
     configure: (files, parameters) => configure(tls, files, parameters),
     hasCertificates: () => tls.contexts !== null,
-    startTls(fd, hello): void {
+    startTls(fd, peer): void {
       const ssl = library().symbols;
-      const role = hello ? "server" : "client";
+      const role = typeof peer === "string" ? "client" : "server";
       const connection = ssl.SSL_new(present(tls.contexts, "a context")[role]);
       if (connection === null) throw new Error(takeOpensslError(library()));
       connections[fd] = connection;
       ssl.SSL_set_fd(connection, fd);
-      if (!hello) return ssl.SSL_set_connect_state(connection);
+      if (typeof peer === "string") {
+        if (ssl.SSL_set1_host(connection, cString(peer)) !== 1) {
+          throw new Error(takeOpensslError(library()));
+        }
+        return ssl.SSL_set_connect_state(connection);
+      }
       ssl.SSL_set_accept_state(connection);
       const read = ssl.BIO_new(ssl.BIO_s_mem());
-      ssl.BIO_write(read, hello, hello.length);
+      ssl.BIO_write(read, peer, peer.length);
       ssl.SSL_set0_rbio(connection, read);
       handshake(library(), connection);
       ssl.SSL_set_rfd(connection, fd);

@@ -15,6 +15,7 @@ Deno.test("hbaVersionsOf() does not demand rules that the member has refused", (
       synchronousMode: "quorum",
       maximumLagBytes: 0,
       stallTimeoutMs: 5000,
+      kvQuotaBytes: 1 << 26,
     } as const,
     hba: [],
     author: "",

@@ -27,6 +27,8 @@ export interface RoutingTarget {
   /** The primary's epoch; 0 for a standby. */
   readonly epoch: Epoch;
   readonly host: string;
+  /** The advertised host, which its certificate must name. It stays when `host` is resolved. */
+  readonly name: string;
   readonly port: number;
 }
 
@@ -249,7 +251,7 @@ function isExcludedFromReads(
 }
 
 function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
-  return { member: id, epoch, host, port };
+  return { member: id, epoch, host, name: host, port };
 }
 
 function mayRead(

@@ -42,14 +42,19 @@ export function* logInAgain(
   login: RepeatedLogin,
 ): RouterScript<RawText> {
   yield* server.send(login.startup);
-  for (let key = "";;) {
+  for (let [key, isProven] = ["", false];;) {
     const message = yield* server.receive();
     const { type, body } = message;
     if (type === "Z") return key;
     if (type === "E") throw new ServerRefusal(body);
     if (type === "K") key = body;
     if (type === "S") login.onOther(message);
-    if (type === "R") yield* authenticate(server, login, body);
+    if (type !== "R") continue;
+    // Only SCRAM shows that this is the server which the client has logged in to.
+    const isOk = rawIntegerAt(body, 0) === AUTHENTICATION_CODE.ok;
+    if (isOk && (isProven || login.credential.kind !== "scram")) continue;
+    yield* authenticate(server, login, body);
+    isProven = true;
   }
 }
 
@@ -59,7 +64,6 @@ function* authenticate(
   request: RawText,
 ): RouterScript<void> {
   const code = rawIntegerAt(request, 0);
-  if (code === AUTHENTICATION_CODE.ok) return;
   if (code === AUTHENTICATION_CODE.password && credential.kind === "password") {
     return yield* sendPassword(server, credential.message);
   }

@@ -134,7 +134,12 @@ export function* beginScramLogin(
   offer: RawText,
   certificateHash: RawText | null,
 ): RouterScript<ScramChallenge> {
-  const isBound = certificateHash !== null && offer.includes(SCRAM.plus);
+  const isBound = certificateHash !== null;
+  if (isBound && !(certificateHash && offer.includes(SCRAM.plus))) {
+    throw new Error(
+      "the server offers no channel binding; somebody may be between it and the router",
+    );
+  }
   const header = isBound ? BINDING_HEADER : "n,,";
   const clientFirst = `n=,r=${createScramNonce()}`;
   const size = rawInteger(header.length + clientFirst.length, 4);

@@ -8,6 +8,7 @@ import {
   ClusterRoutes,
   type ClusterRoutesOptions,
   Router,
+  type RouterOptions,
   type RouterStats,
 } from "../../../../server/router/mod.ts";
 import {
@@ -185,6 +186,7 @@ export function startTestRouter(
       "state" | "observations" | "confirm" | "electionTimeoutMs"
     >
     & Partial<Pick<AgentQueries, "syncWaiters">>,
+  certificates: RouterOptions["certificates"] = null,
 ): Promise<Router> {
   const node = {
     ...cluster,
@@ -208,7 +210,7 @@ export function startTestRouter(
   return Router.start({
     ...node,
     source,
-    certificates: null,
+    certificates,
     access: { hba, guarded: ["postgres"] },
     onReport: () => {},
   });
