@@ -37,7 +37,7 @@ const CREATE: CliCommand = ctlCommand({
     "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
     "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
     "audit log and in the history of configuration.",
-    "The right to operate includes that to read, and the right to administer includes both. The right to route is for pgraft router, and allows nothing else.",
+    "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys, leases and watches. The right to route is for pgraft router, and allows nothing else.",
   ],
   examples: [
     {
@@ -52,7 +52,10 @@ const CREATE: CliCommand = ctlCommand({
   ],
   options: {
     right: requiredOption(choiceType("RIGHT", RIGHTS), {
-      help: "What its bearer may do: read, operate, administer, or route",
+      help: "What its bearer may do: read, operate, administer, keys, or route",
+    }),
+    prefix: valueOption(textType("TEXT"), {
+      help: "With the right keys, what every key must begin with",
     }),
     expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
       help:
@@ -60,13 +63,17 @@ const CREATE: CliCommand = ctlCommand({
     }),
   },
   args: { name: NAME },
-  run: async ({ options: { right, expires }, args: { name } }, session) => {
+  run: async (
+    { options: { right, prefix, expires }, args: { name } },
+    session,
+  ) => {
     const body = await session.client.call(TOKEN_CREATED_RESPONSE, {
       method: "POST",
       path: "/v1/tokens",
       body: {
         name,
         right,
+        ...(prefix === null ? {} : { prefix }),
         ...(expires === null ? {} : { expires_in_ms: expires }),
       },
       isIdempotent: false,
@@ -77,7 +84,9 @@ const CREATE: CliCommand = ctlCommand({
     const until = end === null ? "until it is revoked" : `until ${end}`;
     await printNote(
       session,
-      `${name} may ${right} ${until}; the token is not shown again`,
+      `${name} may ${
+        right === "keys" ? "use keys" : right
+      } ${until}; the token is not shown again`,
     );
     return EXIT.ok;
   },
@@ -96,7 +105,9 @@ async function list(session: CtlSession): Promise<number> {
   const body = await session.client.get(TOKENS_RESPONSE, "/v1/tokens");
   const rows = body.tokens.map((token) => [
     token.name,
-    token.right,
+    token.prefix === ""
+      ? token.right
+      : `${token.right} ${JSON.stringify(token.prefix)}`,
     timeText(token.created_at_ms) ?? "-",
     expiryCell(token),
   ]);

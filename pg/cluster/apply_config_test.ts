@@ -27,6 +27,7 @@ Deno.test("the configuration changes from the version it was decided on, and fro
       synchronousMode: "quorum",
       maximumLagBytes: 1000,
       stallTimeoutMs: 5000,
+      kvQuotaBytes: 1 << 26,
     },
     hba: [],
     author: "ann",
@@ -42,7 +43,11 @@ Deno.test("the configuration changes from the version it was decided on, and fro
 Deno.test("a version says what counts for the cluster, and what it says is in force", () => {
   const found1 = {
     ...foundCommand(1, 1),
-    cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000 },
+    cluster: {
+      maximumLagBytes: 500,
+      stallTimeoutMs: 5000,
+      kvQuotaBytes: 1 << 26,
+    },
   } as const;
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
   const founded = applyAccepted(registeredState(), appointed, found1);
@@ -50,12 +55,14 @@ Deno.test("a version says what counts for the cluster, and what it says is in fo
     synchronousMode: "quorum",
     maximumLagBytes: 500,
     stallTimeoutMs: 5000,
+    kvQuotaBytes: 1 << 26,
   });
   assertEquals(founded.maximumLagBytes, 500);
   const cluster = {
     synchronousMode: "off",
     maximumLagBytes: 900,
     stallTimeoutMs: 5000,
+    kvQuotaBytes: 1 << 26,
   } as const;
   const changed = applyAccepted(founded, {
     type: "configure",

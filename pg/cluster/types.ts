@@ -123,6 +123,8 @@ export interface ClusterSettings {
   readonly maximumLagBytes: number;
   /** How long a primary that is slow but alive gets before it is replaced (R39). */
   readonly stallTimeoutMs: number;
+  /** How much memory keys may take, and how much of the replicated log is kept. */
+  readonly kvQuotaBytes: number;
 }
 
 /** One line of pg_hba.conf that an operator has written. */

@@ -9,6 +9,7 @@ Deno.test("redactParameterValues() leaves of a server's words all but what param
       synchronousMode: "quorum",
       maximumLagBytes: 0,
       stallTimeoutMs: 5000,
+      kvQuotaBytes: 1 << 26,
     },
     hba: [],
     author: "",

@@ -287,7 +287,7 @@ function refusalError(
   if (reason === "too_large") {
     const message =
       `An entry of ${waiter.operation.data.length} bytes exceeds ` +
-      "max_entry_size; split it or raise the limit on every member";
+      "max_entry_size; split it or raise the quota";
     return new RaftError("too_large", message);
   }
   const message =

@@ -91,7 +91,7 @@ function compact(state: KvState, compacted: number): Uint8Array {
 function refuseFull(maxSizeBytes: number): Uint8Array {
   return encodeMachineRefusal(
     "full",
-    `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the limit on every member`,
+    `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the quota`,
   );
 }
 

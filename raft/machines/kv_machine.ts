@@ -25,11 +25,11 @@ import { oneSnapshotAtATime } from "./snapshot_pieces.ts";
 export interface KvMachineOptions {
   /**
    * The size limit, counting 128 bytes of overhead per record. Puts beyond it are refused as "full"; deletes still
-   * work.
+   * work. A function must depend only on replicated state.
    *
    * @default {1073741824}
    */
-  readonly maxSizeBytes?: number;
+  readonly maxSizeBytes?: number | (() => number);
 }
 
 /** Settings of {@linkcode KvMachine.list} and {@linkcode KvMachine.listAt}. */
@@ -132,7 +132,10 @@ export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
     applyOperation: ({ data }, index) => {
       invariant(index > lastApplied, "an operation is applied out of order");
       const operation = decodeKvOperation(data);
-      const result = applyKvOperation(state, operation, maxSizeBytes);
+      const limit = typeof maxSizeBytes === "number"
+        ? maxSizeBytes
+        : maxSizeBytes();
+      const result = applyKvOperation(state, operation, limit);
       lastApplied = index;
       return result;
     },

@@ -61,7 +61,7 @@ export function applyKvTransaction(
   if (added > 0 && state.sizeBytes + added > maxSizeBytes) {
     return encodeMachineRefusal(
       "full",
-      `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the limit on every member`,
+      `The store is full: ${maxSizeBytes} bytes are allowed; delete keys or raise the quota`,
     );
   }
   const next = state.revision + 1;

@@ -28,6 +28,8 @@ export interface LogMachineOptions {
    * @default {67108864}
    */
   readonly retainBytes?: number;
+  /** Replaces `retainBytes` by a value that may change. It must depend only on replicated state. */
+  readonly quotaBytes?: () => number;
 }
 
 /** Settings of {@linkcode LogMachine.readRange}. */
@@ -103,7 +105,10 @@ export function createLogMachine(options: LogMachineOptions = {}): LogMachine {
       );
     }
     appendEntry(state, operation.data);
-    enforceRetention(state, retention);
+    enforceRetention(state, {
+      ...retention,
+      retainBytes: options.quotaBytes?.() ?? retention.retainBytes,
+    });
     return encodeAppended(state.last);
   }
 

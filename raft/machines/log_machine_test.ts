@@ -61,7 +61,7 @@ function throwsMessage(run: () => void): string {
 }
 
 Deno.test("createLogMachine() holds what a plain model holds, also in snapshots taken meanwhile", () => {
-  const bounds: Required<LogMachineOptions>[] = [
+  const bounds: Required<Omit<LogMachineOptions, "quotaBytes">>[] = [
     { retainEntries: 1, retainBytes: 1e9 },
     { retainEntries: 50, retainBytes: 1e9 },
     { retainEntries: 1e9, retainBytes: 0 },

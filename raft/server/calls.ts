@@ -63,7 +63,7 @@ function checkOperation(
   const maxBytes = coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES;
   if (data.length <= maxBytes) return;
   const message = `An operation of ${data.length} bytes exceeds the limit of ` +
-    `${maxBytes}; split it, or raise the limit on every member`;
+    `${maxBytes}; split it, or raise the quota`;
   throw new RaftError("too_large", message);
 }
 

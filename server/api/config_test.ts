@@ -30,6 +30,7 @@ async function textFor(path: string, right: Right): Promise<string> {
     params: {},
     query: new URLSearchParams(),
     body: "",
+    from: "",
     requestId: "",
     end: NO_CALL_DEADLINE,
     identity: { caller: "token one", right },

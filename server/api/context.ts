@@ -231,7 +231,7 @@ export async function proposeForCall(
   await throwIfCancelled(commit, call.end);
   throw new Problem(
     "key_reused",
-    "The Idempotency-Key was already used for a different request; use a new one",
+    "The Idempotency-Key was already used, for a different request or for one whose large result is no longer kept; use a new one",
   );
 }
 

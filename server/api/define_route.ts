@@ -53,6 +53,7 @@ export interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
       | "access"
       | "anyContentType"
       | "isData"
+      | "isForKeys"
       | "isDryRun"
       | "summary"
     > {

@@ -39,6 +39,7 @@ import {
   unsupportedField,
 } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
+import { requireKeys } from "./key_scope.ts";
 import { commitKvOperation } from "./kv.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 
@@ -82,6 +83,7 @@ export interface EtcdRoute<F extends EtcdFields> {
   readonly path: string;
   readonly access: Route["access"];
   readonly isData?: boolean;
+  readonly isForKeys?: boolean;
   readonly summary: string;
   readonly fields: F;
   readonly answers: ResponseSpecs;
@@ -116,6 +118,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/kv/put",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Set a key, as etcd does",
       fields: ETCD_PUT_FIELDS,
@@ -125,6 +128,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/kv/range",
       access: "read",
+      isForKeys: true,
       summary: "Read keys, as etcd does",
       fields: ETCD_RANGE_FIELDS,
       answers: jsonAnswers(ETCD_RANGE_RESPONSE),
@@ -133,6 +137,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/kv/deleterange",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Delete keys, as etcd does",
       fields: ETCD_DELETE_FIELDS,
@@ -177,8 +182,10 @@ async function put(
 async function range(
   context: NodeContext,
   body: EtcdValues<typeof ETCD_RANGE_FIELDS>,
+  { identity }: RouteCall,
 ): Promise<RouteResponse> {
   const range = keyRangeOf(body);
+  requireKeys(identity, range);
   const { count_only: countOnly, keys_only: keysOnly } = body;
   const { kv } = context.machine;
   const limit = rangeLimitOf(body);

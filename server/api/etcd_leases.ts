@@ -22,6 +22,7 @@ import {
   unsupportedField,
 } from "./etcd_body.ts";
 import { etcdProblem } from "./etcd_errors.ts";
+import { requireLease } from "./key_scope.ts";
 import { commitKvOperation } from "./kv.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 
@@ -38,6 +39,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/lease/grant",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Make a lease, as etcd does",
       fields: { TTL: UNSIGNED_FIELD, ...ID },
@@ -47,6 +49,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/lease/revoke",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "End a lease and its keys, as etcd does",
       fields: ID,
@@ -56,6 +59,7 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/lease/keepalive",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Renew a lease, as etcd does",
       fields: ID,
@@ -83,10 +87,12 @@ function readRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/lease/timetolive",
       access: "read",
+      isForKeys: true,
       summary: "The remaining TTL of a lease, as in etcd",
       fields: { ...ID, keys: BOOLEAN_FIELD },
       answers: jsonAnswers(ETCD_TTL_RESPONSE),
-      handle: (context, { ID, keys }) => timeToLive(context, ID, keys),
+      handle: (context, { ID, keys }, call) =>
+        timeToLive(context, ID, keys, call),
     }),
     etcdRoute(context, {
       path: "/v3/lease/leases",
@@ -151,6 +157,7 @@ async function keepAlive(
   id: number,
   call: RouteCall,
 ): Promise<RouteResponse> {
+  requireLease(context, call.identity, id);
   const data = encodeKvOperation({ type: "lease_renew", id });
   const result = decodeKvResult(
     await proposeForCall(context, call, "kv", data),
@@ -172,6 +179,7 @@ async function timeToLive(
   context: NodeContext,
   id: number,
   withKeys: boolean,
+  { identity }: RouteCall,
 ): Promise<RouteResponse> {
   const { kv } = context.machine;
   const { lease, revision, remainingMs } = await readWithConsistency(
@@ -191,6 +199,7 @@ async function timeToLive(
       TTL: "-1",
     });
   }
+  requireLease(context, identity, id);
   const keys = withKeys ? [...lease.keys].sort() : [];
   return respondWith(ETCD_TTL_RESPONSE, {
     header,

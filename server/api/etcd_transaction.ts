@@ -75,6 +75,7 @@ export function etcdTransactionRoutes(context: NodeContext): Route[] {
     etcdRoute(context, {
       path: "/v3/kv/txn",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Run a transaction, as etcd does",
       fields: TRANSACTION,

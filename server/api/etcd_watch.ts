@@ -27,6 +27,7 @@ import {
   optionalField,
   unsupportedField,
 } from "./etcd_body.ts";
+import { requireKeys } from "./key_scope.ts";
 import { resolveWatchStart } from "./watch.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
 
@@ -51,11 +52,14 @@ export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
     etcdRoute(context, {
       path: "/v3/watch",
       access: "read",
+      isForKeys: true,
       summary: "Watch keys, as etcd does: a line of JSON for each revision",
       fields: WATCH,
       answers: jsonAnswers(ETCD_WATCH_RESPONSE),
-      handle: (context, { create_request: create }, { request }) =>
-        watch(context, hub, create, request),
+      handle: (context, { create_request: create }, { request, identity }) => {
+        requireKeys(identity, keyRangeOf(create));
+        return watch(context, hub, create, request);
+      },
     }),
   ];
 }

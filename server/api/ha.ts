@@ -20,7 +20,7 @@ import {
   switchOver,
   tagsToJson,
 } from "../postgres/mod.ts";
-import { Problem, type Right } from "../request/mod.ts";
+import { Problem, requireRight, type Right } from "../request/mod.ts";
 import {
   EXPLAIN_RESPONSE,
   HISTORY_RESPONSE,
@@ -209,6 +209,7 @@ function memberRoutes(context: NodeContext): Route[] {
       ha: HighAvailability,
       id: number,
       body: B,
+      call: RouteCall,
     ) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
@@ -220,7 +221,7 @@ function memberRoutes(context: NodeContext): Route[] {
       body,
       answers,
       handle: ({ params, body }, call) =>
-        handle(requireHaForChange(context, call), params.id, body),
+        handle(requireHaForChange(context, call), params.id, body, call),
     });
   return [
     change(
@@ -344,7 +345,15 @@ async function putTags(
   ha: HighAvailability,
   id: number,
   body: v.InferOutput<typeof TAGS_BODY>,
+  { identity }: RouteCall,
 ): Promise<RouteResponse> {
+  if (body.nosync || body.cascade_from) {
+    requireRight(
+      identity,
+      "administer",
+      "A tag that keeps a standby from confirming commits",
+    );
+  }
   const {
     failover_priority: failoverPriority,
     cascade_from: cascadeFrom,

@@ -1,5 +1,5 @@
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import type { Route, RouteResponse } from "../http/mod.ts";
+import type { Route, RouteCall, RouteResponse } from "../http/mod.ts";
 import { METRICS_CONTENT_TYPE } from "../observe/mod.ts";
 import { isPostgresRunning, whyPrimaryRefusesLogins } from "../postgres/mod.ts";
 import {
@@ -24,7 +24,7 @@ const NO_LOGINS =
 /** The liveness, readiness, health and metrics routes. */
 export function healthRoutes(
   context: NodeContext,
-  renderMetrics: () => string | Promise<string>,
+  renderMetrics: (call: RouteCall) => Promise<string>,
 ): Route[] {
   return [
     ...["/livez", "/liveness"].map((path): Route => ({
@@ -69,7 +69,7 @@ export function healthRoutes(
           schema: null,
         },
       },
-      handle: async () => metrics(await renderMetrics()),
+      handle: async (call) => metrics(await renderMetrics(call)),
     })),
   ];
 }

@@ -30,6 +30,7 @@ import {
 } from "./define_route.ts";
 import { etcdProblem, isEtcdError } from "./etcd_errors.ts";
 import { bytesToJson, parseBytesField } from "./input.ts";
+import { requireKeys, requireOperation } from "./key_scope.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 
 /** How many keys a list returns at most. */
@@ -55,6 +56,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       method: "GET",
       path: "/v1/kv",
       access: "read",
+      isForKeys: true,
       summary: "List keys by prefix",
       query: {
         prefix: stringParameter("The key prefix"),
@@ -68,22 +70,30 @@ export function kvRoutes(context: NodeContext): Route[] {
         ...STALE,
       },
       answers: jsonAnswers(KV_LIST_RESPONSE),
-      handle: ({ query }) => list(context, query),
+      handle: ({ query }, { identity }) => {
+        requireKeys(identity, { key: textToByteString(query.prefix) });
+        return list(context, query);
+      },
     }),
     defineRoute({
       method: "GET",
       path: "/v1/kv/:key*",
       access: "read",
+      isForKeys: true,
       summary: "Read a key",
       params: KEY,
       query: STALE,
       answers: jsonAnswers(KV_GET_RESPONSE),
-      handle: ({ params, query }) => get(context, params.key, query.stale),
+      handle: ({ params, query }, { identity }) => {
+        requireKeys(identity, { key: textToByteString(params.key) });
+        return get(context, params.key, query.stale);
+      },
     }),
     defineRoute({
       method: "PUT",
       path: "/v1/kv/:key*",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Set a key, always or under a condition",
       params: KEY,
@@ -95,6 +105,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       method: "DELETE",
       path: "/v1/kv/:key*",
       access: "operate",
+      isForKeys: true,
       isData: true,
       summary: "Delete a key, always or under a condition",
       params: KEY,
@@ -246,6 +257,7 @@ export async function commitKvOperation(
   call: RouteCall,
   operation: KvOperation,
 ): Promise<KvSuccess> {
+  requireOperation(context, call.identity, operation);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(
     await proposeForCall(context, call, "kv", data),

@@ -46,6 +46,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
     params: {},
     query: new URLSearchParams(),
     body: '{"target":3}',
+    from: "",
     requestId: "r",
     end: NO_CALL_DEADLINE,
     identity: { caller: "local operator", right: "administer" },

@@ -1,9 +1,12 @@
 import { Problem } from "../request/mod.ts";
+import type { RouteCall } from "../http/mod.ts";
 
 /** How long a rendered page is cached. */
 const CACHE_MS = 1000;
-/** The maximum number of responses per cached page. A scraper polls only every few seconds. */
+/** The responses per cached page to one address without a token. A scraper polls only every few seconds. */
 const MAX_RESPONSES = 50;
+/** After this many responses in all, each address gets one. */
+const BUSY_RESPONSES = 200;
 
 /** The body of `/metrics`, rendered at most once a second. */
 export interface MetricsPage {
@@ -12,7 +15,7 @@ export interface MetricsPage {
    *
    * @throws {Problem} If the rate limit is exceeded.
    */
-  read(): Promise<string>;
+  read(call: Pick<RouteCall, "from" | "identity">): Promise<string>;
   /** Drops the cached page. */
   invalidate(): void;
 }
@@ -28,19 +31,33 @@ export function createMetricsPage(
   render: () => string | Promise<string>,
   nowMs: () => number,
 ): MetricsPage {
-  let page: { text: Promise<string>; atMs: number; answers: number } | null =
-    null;
+  let page: {
+    text: Promise<string>;
+    atMs: number;
+    answers: Map<string, number>;
+    total: number;
+  } | null = null;
   return {
-    read: () => {
+    read: ({ from, identity }) => {
       const now = nowMs();
       if (page === null || now - page.atMs >= CACHE_MS) {
-        page = { text: Promise.resolve(render()), atMs: now, answers: 0 };
+        page = {
+          text: Promise.resolve(render()),
+          atMs: now,
+          answers: new Map(),
+          total: 0,
+        };
       }
-      page.answers += 1;
-      if (page.answers <= MAX_RESPONSES) return page.text;
+      if (identity.right !== null) return page.text;
+      const answers = page.answers.get(from) ?? 0;
+      if (answers < (page.total < BUSY_RESPONSES ? MAX_RESPONSES : 1)) {
+        page.answers.set(from, answers + 1);
+        page.total += 1;
+        return page.text;
+      }
       throw new Problem(
         "busy",
-        `More than ${MAX_RESPONSES} requests for /metrics arrived within a second`,
+        "Too many requests for /metrics came from this address within a second; send a token",
         { headers: { "retry-after": "1" } },
       );
     },

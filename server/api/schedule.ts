@@ -1,6 +1,5 @@
 import * as v from "valibot";
-import { drillRoute, drillTarget } from "./drill.ts";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { countsForQuorum, currentPrimary } from "../../pg/cluster/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import type { Route, RouteCall } from "../http/mod.ts";
 import {
@@ -12,7 +11,7 @@ import {
   membersToRestart,
   stopMember,
 } from "../postgres/mod.ts";
-import { Problem } from "../request/mod.ts";
+import { Problem, requireRight } from "../request/mod.ts";
 import {
   DRY_RUN_RESPONSE,
   JOB_RESPONSE,
@@ -43,6 +42,7 @@ import {
   MEMBER_ID_PARAMETER,
   respondWith,
 } from "./define_route.ts";
+import { drillRoute, drillTarget } from "./drill.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 
 const MAX_AHEAD_MS = 366 * 86_400_000;
@@ -189,7 +189,17 @@ function stopRoute(context: NodeContext): Route {
     body: EMPTY_BODY,
     answers: jsonAnswers(MAINTENANCE_RESPONSE),
     handle: async ({ params: { id } }, call) => {
-      await stopMember(await confirmedHa(context, call), id);
+      const ha = await confirmedHa(context, call);
+      if (
+        [...ha.state().members.values()].filter(countsForQuorum).length === 2
+      ) {
+        requireRight(
+          call.identity,
+          "administer",
+          "Stopping one of two members, after which commits wait for no standby,",
+        );
+      }
+      await stopMember(ha, id);
       return respondWith(MAINTENANCE_RESPONSE, { id, maintenance: true });
     },
   });

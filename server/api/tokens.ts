@@ -27,6 +27,7 @@ import {
 import { readWithConsistency } from "./read_consistency.ts";
 
 const TOKEN_BYTES = 32;
+const MAX_PREFIX_CHARS = 500;
 /** The prefix makes a leaked token recognizable. */
 const TOKEN_PREFIX = "pgraft_";
 /** A hundred years, so that every expiry is a valid date. */
@@ -35,6 +36,7 @@ const MAX_LIFETIME_MS = 36_500 * 86_400_000;
 const CREATE_BODY = v.strictObject({
   name: v.string(),
   right: v.picklist(RIGHTS),
+  prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_PREFIX_CHARS))),
   expires_in_ms: v.optional(
     v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS)),
   ),
@@ -74,7 +76,9 @@ export function tokenRoutes(context: NodeContext): Route[] {
 
 async function create(
   context: NodeContext,
-  { name, right, expires_in_ms: lifeMs }: v.InferOutput<typeof CREATE_BODY>,
+  { name, right, prefix = "", expires_in_ms: lifeMs }: v.InferOutput<
+    typeof CREATE_BODY
+  >,
   end: CallDeadline,
 ): Promise<RouteResponse> {
   if (!isTokenName(name)) {
@@ -83,11 +87,18 @@ async function create(
       "name: it must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
     );
   }
+  if (prefix !== "" && right !== "keys") {
+    throw new Problem(
+      "bad_request",
+      "prefix: only a token with the right keys can have one",
+    );
+  }
   const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
   const createdAtMs = Date.now();
   const token: NamedToken = {
     name,
     right,
+    prefix,
     hash: createHash("sha256").update(secret).digest("hex"),
     createdAtMs,
     expiresAtMs: lifeMs === undefined ? null : createdAtMs + lifeMs,
@@ -134,11 +145,12 @@ function resultOf(bytes: Uint8Array): TokenResult {
 }
 
 function tokenToJson(
-  { name, right, createdAtMs, expiresAtMs }: NamedToken,
+  { name, right, prefix, createdAtMs, expiresAtMs }: NamedToken,
 ): TokenJson {
   return {
     name,
     right,
+    prefix,
     created_at_ms: createdAtMs,
     expires_at_ms: expiresAtMs,
   };

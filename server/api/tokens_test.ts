@@ -4,6 +4,7 @@ import {
   type ApiTestResponse,
   withNode,
 } from "../../tests/kits/server/api/api_kit.ts";
+import { MAX_AUDIT_ENTRIES } from "../observe/mod.ts";
 
 async function create(
   { ask }: ApiTestNode,
@@ -88,4 +89,87 @@ Deno.test("names of tokens are plain, and each stands for one", () =>
       const { status } = await ask("POST", "/v1/tokens", body);
       assertEquals(status, want, String(name));
     }
+  }));
+
+Deno.test("a token for keys reaches nothing beyond its prefix", () =>
+  withNode(async (node) => {
+    const headers = {
+      authorization: `Bearer ${await create(node, "app", "keys", {
+        prefix: "app/",
+      })}`,
+    };
+    const [own, other] = [{ key: btoa("app/a") }, { key: btoa("bpp/a") }];
+    await node.ask("POST", "/v3/lease/grant", { ID: 7, TTL: 600 });
+    await node.ask("POST", "/v3/kv/put", { ...other, lease: 7 });
+    const cases: [line: string, body: object | undefined, status: number][] = [
+      ["PUT /v1/kv/app/a", { value: "1" }, 200],
+      ["GET /v1/kv/app/a", undefined, 200],
+      ["GET /v1/kv?prefix=app/", undefined, 200],
+      [
+        "POST /v3/kv/range",
+        { key: btoa("app/"), range_end: btoa("app0") },
+        200,
+      ],
+      ["POST /v3/lease/grant", { ID: 8, TTL: 600 }, 200],
+      ["POST /v3/kv/txn", {
+        compare: [own],
+        success: [{ request_put: { ...own, lease: 8 } }],
+      }, 200],
+      ["POST /v3/lease/revoke", { ID: 8 }, 200],
+      ...[
+        ...[
+          "GET /v1/kv/bpp/a",
+          "DELETE /v1/kv/bpp/a",
+          "GET /v1/kv",
+          "GET /v1/kv?prefix=app",
+          "GET /v1/watch",
+          "GET /v1/status",
+          "GET /v1/log",
+        ].map((line) => [line]),
+        ["PUT /v1/kv/app", { value: "1" }],
+        ["POST /v3/kv/range", { ...own, range_end: btoa("\0") }],
+        ["POST /v3/kv/deleterange", { ...own, range_end: btoa("app1") }],
+        ["POST /v3/kv/put", { ...own, lease: 7 }],
+        ["POST /v3/kv/txn", { compare: [other] }],
+        ["POST /v3/kv/txn", { failure: [{ request_range: other }] }],
+        ["POST /v3/watch", { create_request: other }],
+        ...["revoke", "keepalive", "timetolive"].map((
+          what,
+        ) => [`POST /v3/lease/${what}`, { ID: 7 }]),
+        ...["/v3/lease/leases", "/v3/kv/compaction", "/v1/log", "/v1/pause"]
+          .map((path) => [`POST ${path}`, {}]),
+      ].map(([line, body]) => [line, body, 403] as typeof cases[number]),
+    ];
+    for (const [line, body, status] of cases) {
+      const [method = "", path = ""] = line.split(" ");
+      assertEquals(
+        (await node.ask(method, path, body, headers)).status,
+        status,
+        `${line} ${JSON.stringify(body)}`,
+      );
+    }
+  }));
+
+Deno.test("the audit trail names refused tokens and reads of secrets, and no flood pushes a call out", () =>
+  withNode(async (node) => {
+    const token = await create(node, "ops", "operate");
+    for (const line of ["POST /v1/snapshot", "GET /v1/secret"]) {
+      await askWith(node, token, line);
+    }
+    await askWith(node, "guessed", "GET /v1/status");
+    await node.ask("GET", "/v1/secret");
+    for (let count = 0; count <= MAX_AUDIT_ENTRIES; count++) {
+      await askWith(node, token, "POST /v1/metrics/reset");
+    }
+    const trail = JSON.stringify(
+      (await node.ask("GET", "/v1/audit?limit=1000")).body,
+    );
+    for (
+      const entry of [
+        /"token ops"[^}]*POST \/v1\/snapshot/,
+        /"token ops"[^}]*GET \/v1\/secret[^}]*forbidden/,
+        /"nobody"[^}]*GET \/v1\/status[^}]*unauthorized/,
+        /GET \/v1\/secret[^}]*done/,
+      ]
+    ) assertMatch(trail, entry);
   }));

@@ -17,6 +17,7 @@ import {
   stringParameter,
 } from "./define_route.ts";
 import { parseIntegerParameter } from "./input.ts";
+import { requireKeys } from "./key_scope.ts";
 import { kvRecordToJson } from "./kv.ts";
 import { readWithConsistency } from "./read_consistency.ts";
 import type { WatchEnd, WatchFormat, WatchHub } from "./watch_hub.ts";
@@ -31,6 +32,7 @@ export function watchRoutes(context: NodeContext, hub: WatchHub): Route[] {
       method: "GET",
       path: "/v1/watch",
       access: "read",
+      isForKeys: true,
       summary: "Watch keys by server-sent events, from a revision",
       query: {
         prefix: stringParameter("The key prefix"),
@@ -65,7 +67,7 @@ async function watch(
     readonly from: number | null;
     readonly previous: boolean;
   },
-  { request }: RouteCall,
+  { request, identity }: RouteCall,
 ): Promise<RouteResponse> {
   if (prefix !== "" && key !== "") {
     throw new Problem(
@@ -76,6 +78,7 @@ async function watch(
   const range: KvRange = key === ""
     ? prefixRange(textToByteString(prefix))
     : { key: textToByteString(key), rangeEnd: "" };
+  requireKeys(identity, range);
   const known = request.headers.get("last-event-id");
   const after = known === null
     ? from === null ? null : from - 1

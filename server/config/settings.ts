@@ -144,6 +144,13 @@ export const CLUSTER_SETTINGS = {
     help:
       "How long a primary that is slow but alive gets before it is replaced; used at bootstrap only, after which the replicated value applies",
   }),
+  kvQuotaBytes: defineSetting({
+    key: "kv_quota",
+    type: byteSizeType({ min: MB, max: 1024 * MB }),
+    default: "64MB",
+    help:
+      "How much memory keys may take, and how much of the replicated log is kept; used at bootstrap only, after which the replicated value applies",
+  }),
 };
 
 /** The keys of the `[cluster]` settings that are replicated to all members after bootstrap. */
@@ -151,6 +158,7 @@ export const CLUSTER_SETTING_NAMES: readonly string[] = [
   CLUSTER_SETTINGS.synchronousMode.key,
   CLUSTER_SETTINGS.maximumLagBytes.key,
   CLUSTER_SETTINGS.stallTimeoutMs.key,
+  CLUSTER_SETTINGS.kvQuotaBytes.key,
 ];
 
 /** `[raft]`: consensus between the nodes. */

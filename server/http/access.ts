@@ -1,5 +1,5 @@
 import { isLoopback } from "../../base/mod.ts";
-import { type CallerIdentity, hasRight, Problem } from "../request/mod.ts";
+import { type CallerIdentity, Problem, requireRight } from "../request/mod.ts";
 import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
@@ -46,32 +46,36 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Authenticates and authorizes a request.
+ * Finds out who calls. An open route refuses nobody.
  *
- * @param rules The authentication rules.
- * @param route The requested route.
- * @param request The request.
- * @param from How the request arrived.
- * @returns The caller's identity.
- * @throws {Problem} If access is denied.
+ * @throws {Problem} If the caller is unknown.
  */
-export function checkAccess(
+export function authenticate(
   rules: AccessRules,
   route: Pick<Route, "method" | "access" | "anyContentType">,
   request: RouteRequest,
   from: RequestSource,
 ): CallerIdentity {
-  const { access } = route;
-  if (access === "open") return ANONYMOUS;
   if (from.kind === "socket") return LOCAL_OPERATOR;
-  const identity = identityOf(rules, request, from.host);
+  const [, bearer] =
+    /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
+  const identity = route.access === "open"
+    ? bearer && rules.identify(bearer)
+    : identityOf(rules, request, from.host);
+  if (!identity) return ANONYMOUS;
   if (identity === TRUSTED) checkBrowser(rules, route, request);
   from.trust?.();
-  if (hasRight(identity, access)) return identity;
-  throw new Problem(
-    "forbidden",
-    `This needs the right to ${access}, and the call came with the right to ${identity.right} (${identity.caller})`,
-  );
+  return identity;
+}
+
+/** @throws {Problem} If a caller may not use a route. */
+export function authorize(
+  identity: CallerIdentity,
+  { access, isForKeys }: Pick<Route, "access" | "isForKeys">,
+): void {
+  if (access !== "open" && !(isForKeys && identity.right === "keys")) {
+    requireRight(identity, access);
+  }
 }
 
 function identityOf(

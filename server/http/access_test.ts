@@ -1,6 +1,11 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { Problem, type Right, type RouteAccess } from "../request/mod.ts";
-import { type AccessRules, checkAccess, type RequestSource } from "./access.ts";
+import {
+  type AccessRules,
+  authenticate,
+  authorize,
+  type RequestSource,
+} from "./access.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {
@@ -258,7 +263,7 @@ const TRUSTED: Case[] = [
 for (const [rules, cases] of [[RULES, CASES], [TRUSTING, TRUSTED]] as const) {
   const where = rules.trustsLoopback ? " where loopback is trusted" : "";
   for (const { name, want, ...one } of cases) {
-    Deno.test(`checkAccess() answers ${name}${where} with "${want}"`, () => {
+    Deno.test(`the API answers ${name}${where} with "${want}"`, () => {
       const host = one.from ?? "127.0.0.1";
       assertEquals(verdictOf(rules, one, { kind: "tcp", host }), want);
     });
@@ -278,7 +283,7 @@ Deno.test("who is refused is told how to get in, and nothing of a token", () => 
     const request = new Request("http://a/", { headers });
     const from = { kind: "tcp", host: "10.0.0.9" } as const;
     try {
-      checkAccess(RULES, { method: "GET", access: "read" }, request, from);
+      authenticate(RULES, { method: "GET", access: "read" }, request, from);
     } catch (error) {
       if (error instanceof Problem) return error.message;
     }
@@ -301,7 +306,10 @@ function verdictOf(
   const url = one.url ?? "http://127.0.0.1:8008/";
   const request = new Request(url, { method, headers });
   try {
-    checkAccess(rules, { method, access, anyContentType }, request, from);
+    authorize(
+      authenticate(rules, { method, access, anyContentType }, request, from),
+      { access },
+    );
     return "in";
   } catch (error) {
     if (error instanceof Problem) return error.code;

@@ -18,7 +18,12 @@ import {
   problemResponse,
   requireTimeLeft,
 } from "../request/mod.ts";
-import { type AccessRules, checkAccess, type RequestSource } from "./access.ts";
+import {
+  type AccessRules,
+  authenticate,
+  authorize,
+  type RequestSource,
+} from "./access.ts";
 import { readBodyText } from "./body.ts";
 import { toHttpResponse } from "./response.ts";
 import {
@@ -52,7 +57,7 @@ export interface RequestHandlerOptions {
     status: number,
     tookMs: number,
   ) => void;
-  /** Records mutating calls. */
+  /** Records changes, refusals, and reads that need the right to administer. */
   readonly audit: AuditLog;
   /** Called for unexpected errors. */
   readonly onError: (error: unknown, requestId: string) => void;
@@ -132,14 +137,16 @@ async function dispatch(
   }
   const tookMs = dispatcher.nowMs() - startedAtMs;
   dispatcher.observe(route, request, response.status, tookMs);
-  if (isChange) {
-    const kind = route.isData ? "data" : "control";
+  const isDenied = outcome === "unauthorized" || outcome === "forbidden";
+  if (route && (isChange || isDenied || route.access === "administer")) {
+    const kind = !isChange ? "read" : route.isData ? "data" : "control";
     // Data writes are frequent, so build the audit record only if it will be logged.
     if (outcome !== "done" || dispatcher.audit.isEnabled(kind)) {
       dispatcher.audit.record({
         kind,
         caller: state.identity?.caller ?? "nobody",
-        from: from.kind === "tcp" ? from.host : "unix socket",
+        from: addressOf(from),
+        route: route.path,
         call: `${request.method} ${path}`,
         request: state.body,
         isDryRun: route.isDryRun?.(state.body, new URLSearchParams(search)) ??
@@ -152,6 +159,10 @@ async function dispatch(
   }
   const hasBody = request.method !== "HEAD" && request.method !== "OPTIONS";
   return hasBody ? response : await withoutBody(response);
+}
+
+function addressOf(from: RequestSource): string {
+  return from.kind === "tcp" ? from.host : "unix socket";
 }
 
 /** The facts collected while a request is handled. */
@@ -184,8 +195,13 @@ async function runRoute(
   if (route.access !== "open" && dispatcher.isStopping()) {
     throw new Problem("stopping", "The node is stopping; ask another one");
   }
-  const identity = checkAccess(dispatcher.rules, route, request, from);
-  state.identity = identity;
+  const identity = state.identity = authenticate(
+    dispatcher.rules,
+    route,
+    request,
+    from,
+  );
+  authorize(identity, route);
   const end = deadlineOf(dispatcher, route, request, state);
   state.end = end;
   // A stranger must not hold memory or a slot with a slow body.
@@ -204,6 +220,7 @@ async function runRoute(
     body,
     requestId,
     identity,
+    from: addressOf(from),
     end,
   });
   return toHttpResponse(answer, requestId);

@@ -22,6 +22,8 @@ export interface RouteCall {
   readonly body: string;
   readonly requestId: string;
   readonly identity: CallerIdentity;
+  /** The client's address. */
+  readonly from: string;
   /** The deadline for starting a change. */
   readonly end: CallDeadline;
 }
@@ -67,6 +69,8 @@ export interface Route {
    * @default {false}
    */
   readonly isData?: boolean;
+  /** Whether the right `keys` is enough. The handler must then check the keys against the caller's prefix. */
+  readonly isForKeys?: boolean;
   /** Whether a call only checks a change. The audit log says so. */
   readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
   /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */

@@ -431,6 +431,12 @@ function createMetrics(
       const now = node();
       return now && hasJoined(now) ? now.raft.status() : null;
     },
+    keys: () => {
+      const machine = node()?.machine;
+      return machine
+        ? { bytes: machine.kv.sizeBytes(), quotaBytes: machine.quotaBytes() }
+        : null;
+    },
     peers: () => {
       const now = node();
       return now && hasJoined(now) ? relay.http().stats() : null;

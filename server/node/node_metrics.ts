@@ -89,6 +89,10 @@ export interface NodeMetricsOptions {
    * @default {() => null}
    */
   readonly availability?: () => ClusterAvailability | null;
+  /** @default {no metrics of keys} */
+  readonly keys?: () =>
+    | { readonly bytes: number; readonly quotaBytes: number }
+    | null;
   /** @default {no metrics of backups} */
   readonly backups?: () => BackupsJson | null;
   /**
@@ -157,6 +161,26 @@ function defineIdentity(registry: MetricRegistry, node: NodeInfoLabels): void {
     help: "Always 1; the labels say which node this is",
     labels: ["id", "name", "cluster", "version"],
   }).with({ id: `${id}`, name, cluster, version }).set(1);
+}
+
+function defineKeys(
+  registry: MetricRegistry,
+  keys: NonNullable<NodeMetricsOptions["keys"]>,
+): void {
+  registry.read(keys, [
+    {
+      name: "pgraft_kv_bytes",
+      help: "The size of all keys and values",
+      type: "gauge",
+      read: ({ bytes }) => bytes,
+    },
+    {
+      name: "pgraft_kv_quota_bytes",
+      help: "The size beyond which writes of keys are refused",
+      type: "gauge",
+      read: ({ quotaBytes }) => quotaBytes,
+    },
+  ]);
 }
 
 function defineElections(registry: MetricRegistry): NodeMetrics["sawLeader"] {
@@ -233,6 +257,7 @@ export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
   const { node, status, peers } = options;
   const registry = createMetricRegistry(options.mirror ?? null);
   defineIdentity(registry, node);
+  defineKeys(registry, options.keys ?? (() => null));
   defineRaftMetrics(registry, status);
   definePeerMetrics(registry, peers);
   definePostgresMetrics(registry, options.postgres ?? (() => null));

@@ -13,7 +13,7 @@ const RELOADABLE_SETTINGS: ReadonlySet<string> = new Set(["log.level"]);
 
 /** The settings that count only at the founding. After it, not even a restart applies them. */
 const SEEDS_ONLY =
-  /^postgresql\.(?:hba|parameters)\.|^cluster\.(?:synchronous_mode|maximum_lag_on_failover|stall_timeout)$/;
+  /^postgresql\.(?:hba|parameters)\.|^cluster\.(?:synchronous_mode|maximum_lag_on_failover|stall_timeout|kv_quota)$/;
 
 const LOG = logger("node");
 

@@ -217,6 +217,7 @@ const CASES: readonly Case[] = [
           synchronousMode: "quorum",
           maximumLagBytes: 0,
           stallTimeoutMs: 5000,
+          kvQuotaBytes: 1 << 26,
         },
         hba: [],
         author: "a",

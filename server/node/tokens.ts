@@ -95,7 +95,7 @@ export function accessRules(
       const asked = digest(token);
       const one = findToken(named(), asked.toString("hex"), Date.now());
       return one
-        ? { caller: `token ${one.name}`, right: one.right }
+        ? { caller: `token ${one.name}`, right: one.right, prefix: one.prefix }
         : identify(known, asked);
     },
     trustsLoopback: trustLoopback,

@@ -8,8 +8,8 @@ import { logger } from "./logger.ts";
  */
 export type AuditMode = "off" | "control" | "all";
 
-/** Whether a call changes the cluster or its data. */
-export type AuditKind = "control" | "data";
+/** Whether a call changes the cluster, changes its data, or reads what may be secret. */
+export type AuditKind = "control" | "data" | "read";
 
 /** A completed mutating call. */
 export interface AuditedCall {
@@ -19,6 +19,8 @@ export interface AuditedCall {
   readonly from: string;
   /** The method and path, or the name of an SQL function. */
   readonly call: string;
+  /** What similar calls have in common. @default {the call} */
+  readonly route?: string;
   /** The body or the arguments. */
   readonly request: unknown;
   /**
@@ -103,9 +105,23 @@ function createLimit(nowMs: () => number): () => number | null {
   };
 }
 
-function remember(entries: AuditEntry[], entry: AuditEntry): void {
-  entries.push(entry);
-  if (entries.length > MAX_AUDIT_ENTRIES) entries.shift();
+/** Recent calls. The most frequent kind of call makes room, so no flood pushes another call out. */
+class RecentCalls {
+  readonly entries: AuditEntry[] = [];
+  readonly #kinds = new Map<string, AuditEntry[]>();
+
+  add(kind: string, entry: AuditEntry): void {
+    this.entries.push(entry);
+    const same = this.#kinds.get(kind) ?? [];
+    same.push(entry);
+    this.#kinds.set(kind, same);
+    if (this.entries.length <= MAX_AUDIT_ENTRIES) return;
+    const [most, calls] = [...this.#kinds].reduce((one, other) =>
+      other[1].length > one[1].length ? other : one
+    );
+    this.entries.splice(this.entries.indexOf(calls.shift() ?? entry), 1);
+    if (calls.length === 0) this.#kinds.delete(most);
+  }
 }
 
 /**
@@ -118,15 +134,14 @@ export function createAuditLog(
   mode: AuditMode,
   nowMs: () => number = () => performance.now(),
 ): AuditTrail {
-  const entries: AuditEntry[] = [];
-  const changes: AuditEntry[] = [];
+  const [entries, changes] = [new RecentCalls(), new RecentCalls()];
   const limit = createLimit(nowMs);
   const isEnabled = (kind: AuditKind): boolean =>
-    mode === "all" || (mode === "control" && kind === "control");
+    mode === "all" || (mode === "control" && kind !== "data");
   return {
     isEnabled,
-    recent: () => entries,
-    changes: () => changes,
+    recent: () => entries.entries,
+    changes: () => changes.entries,
     record(entry): void {
       const isRefused = DENIED_OUTCOMES.has(entry.outcome);
       if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
@@ -135,7 +150,7 @@ export function createAuditLog(
       const notLogged = isAnonymous ? limit() : 0;
       if (notLogged === null) return;
       const request = summarizeRequest(entry.request);
-      if (entry.kind === "control") {
+      if (entry.kind !== "data") {
         const kept = {
           atMs: Date.now(),
           caller,
@@ -144,20 +159,30 @@ export function createAuditLog(
           outcome,
           summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
         };
-        remember(entries, kept);
-        if (!isAnonymous && !entry.isDryRun) remember(changes, kept);
+        const kind = `${caller} ${
+          call.split(" ")[0]
+        } ${entry.route} ${outcome} ${entry.isDryRun}`;
+        entries.add(kind, kept);
+        if (!isAnonymous && !entry.isDryRun && entry.kind === "control") {
+          changes.add(kind, kept);
+        }
       }
-      LOG[isRefused ? "warning" : "info"]("A changing call was answered", {
-        caller,
-        from,
-        call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
-        ...(request === null ? {} : { request }),
-        ...(entry.isDryRun ? { dryRun: true } : {}),
-        outcome,
-        ms: Number(tookMs.toFixed(3)),
-        ...(requestId === null ? {} : { requestId }),
-        ...(notLogged === 0 ? {} : { notLogged }),
-      });
+      LOG[isRefused ? "warning" : "info"](
+        entry.kind === "read"
+          ? "A reading call was answered"
+          : "A changing call was answered",
+        {
+          caller,
+          from,
+          call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
+          ...(request === null ? {} : { request }),
+          ...(entry.isDryRun ? { dryRun: true } : {}),
+          outcome,
+          ms: Number(tookMs.toFixed(3)),
+          ...(requestId === null ? {} : { requestId }),
+          ...(notLogged === 0 ? {} : { notLogged }),
+        },
+      );
     },
   };
 }

@@ -21,7 +21,8 @@ async function linesOf(
 ): Promise<string[]> {
   const written: Uint8Array[] = [];
   const logging = configureLogging({
-    level: "info",
+    // The level must not matter: a caller with the right to operate can change it.
+    level: "error",
     format: "text",
     node: { id: 1, name: "node1" },
     output: {

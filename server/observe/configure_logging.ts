@@ -142,6 +142,8 @@ export function configureLogging(options: LoggingOptions): Logging {
       },
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel: level },
+        // Only `[log] audit` decides on these. A caller with the right to operate can change the level.
+        { category: [ROOT_CATEGORY, "audit"], lowestLevel: "info" },
         // LogTape's own messages, for example about a sink that threw.
         {
           category: ["logtape", "meta"],

@@ -7,8 +7,12 @@ import {
 } from "../config/mod.ts";
 import { Problem } from "../request/mod.ts";
 
-const { synchronousMode: MODE, maximumLagBytes: LAG, stallTimeoutMs: STALL } =
-  CLUSTER_SETTINGS;
+const {
+  synchronousMode: MODE,
+  maximumLagBytes: LAG,
+  stallTimeoutMs: STALL,
+  kvQuotaBytes: QUOTA,
+} = CLUSTER_SETTINGS;
 
 /** New values of cluster-wide settings, in the syntax of `[cluster]`. */
 export type ClusterChanges = Readonly<Record<string, string>>;
@@ -35,6 +39,7 @@ export function parseClusterChanges(
   const mode = changes[MODE.key];
   const lag = changes[LAG.key];
   const stall = changes[STALL.key];
+  const quota = changes[QUOTA.key];
   return {
     ...mode === undefined
       ? {}
@@ -45,6 +50,9 @@ export function parseClusterChanges(
     ...stall === undefined
       ? {}
       : { stallTimeoutMs: read(STALL.key, STALL.type, stall) },
+    ...quota === undefined
+      ? {}
+      : { kvQuotaBytes: read(QUOTA.key, QUOTA.type, quota) },
   };
 }
 
@@ -59,12 +67,14 @@ function read<T>(name: string, type: SettingType<T>, text: string): T {
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(
-  { synchronousMode, maximumLagBytes, stallTimeoutMs }: ClusterSettings,
+  { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes }:
+    ClusterSettings,
 ): Record<string, string> {
   return {
     [MODE.key]: MODE.type.format(synchronousMode),
     [LAG.key]: LAG.type.format(maximumLagBytes),
     [STALL.key]: STALL.type.format(stallTimeoutMs),
+    [QUOTA.key]: QUOTA.type.format(kvQuotaBytes),
   };
 }
 

@@ -383,6 +383,7 @@ async function beginAgent(
     cluster: {
       maximumLagBytes: config.cluster.maximumLagBytes,
       stallTimeoutMs: config.cluster.stallTimeoutMs,
+      kvQuotaBytes: config.cluster.kvQuotaBytes,
     },
     parameters: config.postgresql.parameters,
     hba: config.postgresql.hba,

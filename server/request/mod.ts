@@ -28,6 +28,7 @@ export {
   type AuditCaller,
   type CallerIdentity,
   hasRight,
+  requireRight,
   type Right,
   RIGHTS,
   type RouteAccess,

@@ -1,8 +1,16 @@
+import { Problem } from "./problem.ts";
+
 /**
  * The access rights. The first three each include those before: read state; run routine operations and write keys and
- * entries; do and see everything. The last is only that of a router that runs alone.
+ * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
  */
-export const RIGHTS = ["read", "operate", "administer", "route"] as const;
+export const RIGHTS = [
+  "read",
+  "operate",
+  "administer",
+  "keys",
+  "route",
+] as const;
 
 /** One of {@linkcode RIGHTS}. */
 export type Right = typeof RIGHTS[number];
@@ -32,6 +40,8 @@ export interface CallerIdentity {
   readonly caller: AuditCaller;
   /** Null if the caller may use only unauthenticated routes. */
   readonly right: Right | null;
+  /** With the right `keys`, what every key must begin with. */
+  readonly prefix?: string;
 }
 
 /**
@@ -44,8 +54,19 @@ export function hasRight(
   { right: own }: CallerIdentity,
   right: Right,
 ): boolean {
-  if (own === "route" || right === "route") {
-    return own === right || own === "administer";
-  }
-  return own !== null && RIGHTS.indexOf(own) >= RIGHTS.indexOf(right);
+  return own === right || own === "administer" ||
+    own === "operate" && right === "read";
+}
+
+/** @throws {Problem} If the caller lacks a right that `what` needs. */
+export function requireRight(
+  identity: CallerIdentity,
+  right: Right,
+  what = "This",
+): void {
+  if (hasRight(identity, right)) return;
+  throw new Problem(
+    "forbidden",
+    `${what} needs the right to ${right}, and the call came with the right ${identity.right} (${identity.caller})`,
+  );
 }

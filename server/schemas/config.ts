@@ -92,7 +92,11 @@ export const CONFIG_VERSIONS_RESPONSE = responseSchema(
 
 const TOKEN = v.object({
   name: v.string(),
-  right: v.picklist(["read", "operate", "administer", "route"]),
+  right: v.picklist(["read", "operate", "administer", "keys", "route"]),
+  prefix: described(
+    v.string(),
+    "With the right keys, what every key must begin with",
+  ),
   created_at_ms: v.number(),
   expires_at_ms: described(
     v.nullable(v.number()),

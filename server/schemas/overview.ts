@@ -71,7 +71,7 @@ export const OVERVIEW_RESPONSE = responseSchema(
     node: described(UINT, "The node that answers"),
     at_ms: v.number(),
     right: described(
-      v.picklist(["read", "operate", "administer", "route"]),
+      v.picklist(["read", "operate", "administer", "keys", "route"]),
       "The caller's right",
     ),
     summary: v.object({

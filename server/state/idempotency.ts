@@ -17,7 +17,14 @@ interface StoredResult {
 export interface IdempotencyTable {
   /** In the order in which the requests were first applied. */
   readonly answers: Map<string, StoredResult>;
+  /** The keys with large results, in the same order, and the size of those results. */
+  readonly large: Set<string>;
+  largeBytes: number;
 }
+
+/** Results with earlier values are large. Beyond this total the oldest are dropped, and their retries are refused. */
+const MAX_LARGE_BYTES = 16 << 20;
+const LARGE_RESULT_BYTES = 256;
 
 /** The result of looking up an idempotency key. */
 export type IdempotencyLookup =
@@ -51,7 +58,7 @@ export type ChangeState =
 
 /** Makes an empty table. */
 export function createIdempotencyTable(): IdempotencyTable {
-  return { answers: new Map() };
+  return { answers: new Map(), large: new Set(), largeBytes: 0 };
 }
 
 /** Looks a request up. */
@@ -102,16 +109,40 @@ export function storeIdempotentResult(
   once: IdempotencyKey,
   result: Uint8Array,
 ): void {
-  const { answers } = table;
-  answers.set(bytesToByteString(once.key), {
+  const { answers, large } = table;
+  addResult(table, bytesToByteString(once.key), {
     fingerprint: bytesToByteString(once.fingerprint),
     result,
   });
-  if (answers.size <= MAX_IDEMPOTENCY_KEYS) return;
-  for (const oldest of answers.keys()) {
-    answers.delete(oldest);
-    return;
+  for (const oldest of large) {
+    if (table.largeBytes <= MAX_LARGE_BYTES) break;
+    dropLargeResult(table, oldest);
   }
+  if (answers.size <= MAX_IDEMPOTENCY_KEYS) return;
+  const [oldest = ""] = answers.keys();
+  dropLargeResult(table, oldest);
+  answers.delete(oldest);
+}
+
+function addResult(
+  table: IdempotencyTable,
+  key: string,
+  stored: StoredResult,
+): void {
+  table.answers.set(key, stored);
+  if (stored.result.length <= LARGE_RESULT_BYTES) return;
+  table.large.add(key);
+  table.largeBytes += stored.result.length;
+}
+
+function dropLargeResult(table: IdempotencyTable, key: string): void {
+  const stored = table.answers.get(key);
+  if (!stored || !table.large.delete(key)) return;
+  table.largeBytes -= stored.result.length;
+  table.answers.set(key, {
+    ...stored,
+    result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
+  });
 }
 
 const RESULTS_PER_PIECE = 256;
@@ -157,7 +188,7 @@ export function restoreIdempotencyTable(
   let at = 0;
   while (at < piece.length) {
     const end = at + HEADER_BYTES + view.getUint32(at + 32);
-    table.answers.set(bytesToByteString(piece.subarray(at, at + 16)), {
+    addResult(table, bytesToByteString(piece.subarray(at, at + 16)), {
       fingerprint: bytesToByteString(piece.subarray(at + 16, at + 32)),
       result: piece.slice(at + HEADER_BYTES, end),
     });

@@ -3,6 +3,7 @@ import type { IdempotencyKey } from "./envelope.ts";
 import {
   CANCELLED_FINGERPRINT,
   createIdempotencyTable,
+  IDEMPOTENCY_KEY_REUSED,
   type IdempotencyTable,
   lookUpIdempotencyKey,
   MAX_IDEMPOTENCY_KEYS,
@@ -102,4 +103,25 @@ Deno.test("a cancelled request surely did not happen, unless so many came that o
     storeIdempotentResult(table, keyOf(n), new Uint8Array(2));
   }
   assertEquals(stateOfChange(table, key).kind, "over");
+});
+
+Deno.test("large results make room for newer ones, and their requests are still not applied twice", () => {
+  const table = createIdempotencyTable();
+  const keyOf = (at: number): IdempotencyKey => ({
+    key: new Uint8Array(16).fill(at),
+    fingerprint: new Uint8Array(16).fill(9),
+  });
+  const result = new Uint8Array(1 << 20);
+  for (let at = 0; at < 20; at++) {
+    storeIdempotentResult(table, keyOf(at), result);
+  }
+  assertEquals(table.largeBytes, 16 << 20);
+  assertEquals(lookUpIdempotencyKey(table, keyOf(0)), {
+    kind: "repeated",
+    result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
+  });
+  assertEquals(lookUpIdempotencyKey(table, keyOf(19)), {
+    kind: "repeated",
+    result,
+  });
 });

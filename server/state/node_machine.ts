@@ -11,6 +11,7 @@ import {
   decodeState,
   EMPTY_STATE,
   encodeState,
+  newestConfig,
 } from "../../pg/cluster/mod.ts";
 import {
   createKvMachine,
@@ -72,6 +73,8 @@ import {
 export interface NodeMachine extends RaftStateMachine {
   readonly kv: KvMachine;
   readonly log: LogMachine;
+  /** The cluster's `kv_quota`. */
+  quotaBytes(): number;
   /** The information that the nodes registered. */
   members(): MemberTable;
   /** The state of the PostgreSQL cluster: its primary and its history. */
@@ -110,6 +113,9 @@ interface NodeMachineState {
   archive: ArchiveState;
   applied: Index;
 }
+
+/** The `kv_quota` of a cluster that has no configuration yet. */
+const DEFAULT_QUOTA_BYTES = 64 << 20;
 
 /** The sections of a snapshot. Each piece starts with its section number. */
 const SECTIONS = {
@@ -151,14 +157,17 @@ function emptyParts(): Omit<NodeMachineState, "kv" | "log"> {
  * @returns The machine.
  */
 export function createNodeMachine(): NodeMachine {
+  const quotaBytes = (): number =>
+    newestConfig(state.cluster)?.cluster.kvQuotaBytes ?? DEFAULT_QUOTA_BYTES;
   const state: NodeMachineState = {
-    kv: createKvMachine(),
-    log: createLogMachine(),
+    kv: createKvMachine({ maxSizeBytes: quotaBytes }),
+    log: createLogMachine({ quotaBytes }),
     ...emptyParts(),
   };
   return {
     kv: state.kv,
     log: state.log,
+    quotaBytes,
     members: () => state.members,
     cluster: () => state.cluster,
     logTerm: (position) => termAtPosition(state.logTerms, position),

@@ -105,6 +105,7 @@ function tokenOf(name: string): Uint8Array {
     token: {
       name,
       right: "read",
+      prefix: "",
       hash: `hash of ${name}`,
       createdAtMs: 1,
       expiresAtMs: null,

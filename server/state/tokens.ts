@@ -5,6 +5,8 @@ export interface NamedToken {
   /** Identifies the bearer in the audit log and the configuration history. */
   readonly name: string;
   readonly right: Right;
+  /** With the right `keys`, what every key must begin with; else empty. */
+  readonly prefix: string;
   /** The token's SHA-256 in hex. The token itself is not stored. */
   readonly hash: string;
   readonly createdAtMs: number;

@@ -16,6 +16,7 @@ function tokenOf(name: string, own: Partial<NamedToken> = {}): NamedToken {
   return {
     name,
     right: "read",
+    prefix: "",
     hash: `hash of ${name}`,
     createdAtMs: 100,
     expiresAtMs: null,

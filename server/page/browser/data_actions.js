@@ -6,6 +6,7 @@ const CLUSTER_SETTINGS = [
   "synchronous_mode",
   "maximum_lag_on_failover",
   "stall_timeout",
+  "kv_quota",
 ];
 const HBA_PREFIX = "hba.";
 const NOT_ROLLED_BACK =

@@ -1,5 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
@@ -8,7 +10,6 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 async function set(
   node: PgNode,
@@ -64,6 +65,50 @@ async function settingOf(node: PgNode, name: string): Promise<unknown> {
 /** PostgreSQL's parameters, and what members are asked to do. */
 export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
+    "every node refuses keys beyond the cluster's quota",
+    async ({ cluster }) => {
+      const put = async (id: number, key: string): Promise<string> =>
+        JSON.stringify(
+          await cluster.node(id).agent.client.request("PUT", `/v1/kv/${key}`, {
+            value: "x".repeat(600_000),
+          }),
+        );
+      await runCtl(cluster, "config set kv_quota=1MB");
+      assertMatch(await put(1, "first"), /"ok"/);
+      for (const { id } of cluster.nodes) {
+        assertMatch(
+          await put(id, "second"),
+          /store is full/,
+        );
+      }
+      await runCtl(cluster, "config set kv_quota=64MB");
+      assertMatch(await put(2, "second"), /"ok"/);
+    },
+  ],
+  [
+    "a token for daily operations can't keep standbys from confirming commits",
+    async ({ cluster }) => {
+      const token =
+        (await runCtl(cluster, "token create daily --right operate")).trim();
+      for (
+        const [tags, status] of [[{ nosync: true }, 403], [
+          { cascade_from: 2 },
+          403,
+        ], [{ nosync: false }, 200]] as const
+      ) {
+        const answer = await cluster.node(1).agent.client.fetch(
+          "/v1/nodes/3/tags",
+          {
+            method: "PUT",
+            headers: { authorization: `Bearer ${token}` },
+            body: JSON.stringify(tags),
+          },
+        );
+        assertEquals(answer.status, status, await answer.text());
+      }
+    },
+  ],
+  [
     "what can change while a server runs counts at once, everywhere",
     async (blow) => {
       const { cluster, reign: { primary } } = blow;
@@ -117,6 +162,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         synchronous_mode: "quorum",
         maximum_lag_on_failover: "1MB",
         stall_timeout: "5s",
+        kv_quota: "64MB",
       });
       const settled = { synchronous_mode: "strict" };
       const { client } = primary.agent;
@@ -149,6 +195,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         ...settled,
         maximum_lag_on_failover: "4kB",
         stall_timeout: "5s",
+        kv_quota: "64MB",
       });
       assertEquals((await cluster.explain()).mode, "strict");
       const history = await client.request("GET", "/v1/config/history");

@@ -129,6 +129,7 @@ function* performPrimaryStep(
         incarnation: winner.incarnation,
         parameters: {},
         cluster: {
+          kvQuotaBytes: 1 << 26,
           maximumLagBytes: 1 << 20,
           stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS,
         },

@@ -17,8 +17,12 @@ export function rightsMarkdown(): string {
   const routes = apiRoutes(context, () => "", createWatchHub(context));
   const rows = ["open", ...RIGHTS].flatMap((right) =>
     routes.filter(({ access }) => access === right).map((
-      { method, path, summary },
-    ) => `| ${right} | \`${method} ${path}\` | ${summary} |`)
+      { method, path, summary, isForKeys },
+    ) =>
+      `| ${right}${
+        isForKeys ? ", keys" : ""
+      } | \`${method} ${path}\` | ${summary} |`
+    )
   );
   return ["| right | route | what it is for |", "| --- | --- | --- |", ...rows]
     .join("\n");

@@ -192,6 +192,11 @@ export const ALERT_CASES: readonly {
     quiet: [{ pgraft_certificate_expiry_timestamp_seconds: 172800 }],
   },
   {
+    alert: "PgraftKeysNearQuota",
+    fires: { pgraft_kv_bytes: 90, pgraft_kv_quota_bytes: 100 },
+    quiet: [{ pgraft_kv_bytes: 70, pgraft_kv_quota_bytes: 100 }],
+  },
+  {
     alert: "PgraftRestartPending",
     fires: { pgraft_postgresql_pending_restart: 2 },
     quiet: [{ pgraft_postgresql_pending_restart: 0 }],

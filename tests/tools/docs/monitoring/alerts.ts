@@ -263,6 +263,15 @@ export const ALERT_RULES: readonly AlertRule[] = [
       "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one.",
   },
   {
+    name: "PgraftKeysNearQuota",
+    severity: "warning",
+    expr: "pgraft_kv_bytes / pgraft_kv_quota_bytes > 0.8",
+    after: "5m",
+    summary: "Keys take more than 80 % of their quota",
+    advice:
+      "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused.",
+  },
+  {
     name: "PgraftRestartPending",
     severity: "info",
     expr: "pgraft_postgresql_pending_restart > 0",
