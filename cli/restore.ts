@@ -28,6 +28,14 @@ const SHARED_OPTIONS = {
   from: valueOption(textType("BACKUP"), {
     help: "Begin with this backup, if a newer one is damaged",
   }),
+  oldKeys: flagOption({
+    help:
+      "Trust objects with a replaced key, which whoever knew it could forge",
+  }),
+  unverified: flagOption({
+    help:
+      "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
+  }),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
 const PREVIEW_OPTIONS = { ...CTL_OPTIONS, ...SHARED_OPTIONS };
@@ -56,7 +64,8 @@ function previewText(
 }
 
 async function restore(
-  { to, archive, from, dryRun, preview, here, settings }: RestoreRequest,
+  { to, archive, from, oldKeys, unverified, dryRun, preview, here, settings }:
+    RestoreRequest,
   context: CliContext,
 ): Promise<number> {
   const { io } = context;
@@ -88,6 +97,8 @@ async function restore(
     to: to(io.now()),
     archive,
     from,
+    oldKeys,
+    unverified,
     isHere: here,
     isDryRun: dryRun,
     signal,
@@ -148,7 +159,7 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
   ],
   examples: [
     {
-      line: "pgraft restore --target s3://backups/shop --to latest",
+      line: "pgraft restore --to latest --backup-key-file backup_keys",
       does: "Restore all that the archive has",
     },
     {

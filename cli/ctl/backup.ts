@@ -1,6 +1,7 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
 import {
   BACKUP_JOB_RESPONSE,
+  BACKUP_KEY_RESPONSE,
   BACKUP_RESPONSE,
   type BackupJson,
   BACKUPS_RESPONSE,
@@ -18,11 +19,13 @@ import {
   type CtlSession,
   printResult,
   printSuccess,
+  readNamedFile,
 } from "./session.ts";
 import { formatElapsed } from "./status.ts";
 import { formatCell, formatUtc, tableLines } from "./table.ts";
 
 const LIST_COMMAND = "pgraft ctl backup list";
+const CONFIRM_LINE = "pgraft ctl backup key confirm /media/safe/backup_keys";
 const BACKUP_TYPE = textType("BACKUP");
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(1440) };
 
@@ -65,13 +68,22 @@ async function runJob(session: CtlSession, body: object): Promise<number> {
 }
 
 function* summaryLines(
-  { health, archive, jobs }: BackupsJson,
+  { health, archive, key, jobs }: BackupsJson,
 ): Generator<string> {
   yield health?.text ??
     "There are no backups: set target in [backup] on all data members";
   yield* health?.problems ?? [];
   if (!archive) return;
   yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
+  if (key) {
+    yield `Objects are ${
+      key.encrypts ? "encrypted" : "proven, not encrypted,"
+    } with the key ${key.id}. ${
+      key.is_kept
+        ? "A copy is confirmed"
+        : "Keep a copy; see pgraft ctl backup key --help"
+    }`;
+  }
   if (archive.restorable_from_ms !== null) {
     yield `Every second after ${
       formatUtc(archive.restorable_from_ms)
@@ -271,6 +283,72 @@ const DELETE: CliCommand = ctlCommand({
   },
 });
 
+const CONFIRM_KEY: CliCommand = ctlCommand({
+  path: "ctl backup key confirm",
+  summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
+  about: ["Only the IDs of its keys are sent."],
+  examples: [{
+    line: CONFIRM_LINE,
+    does: "End the warning of an encrypted archive",
+  }],
+  options: {},
+  args: {
+    file: requiredArgument(textType("FILE"), "Your copy of backup_keys"),
+  },
+  run: async ({ args: { file } }, session) => {
+    const { parseBackupKeys } = await import("../../server/backup/mod.ts");
+    const text = new TextDecoder().decode(
+      await readNamedFile(session.io, file),
+    );
+    const key = await session.client.call(BACKUP_KEY_RESPONSE, {
+      method: "PUT",
+      path: "/v1/backup-key/copy",
+      body: { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
+      isIdempotent: true,
+    });
+    await printSuccess(
+      session,
+      key,
+      "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
+    );
+    return EXIT.ok;
+  },
+});
+
+const ROTATE_KEY: CliCommand = ctlCommand({
+  path: "ctl backup key rotate",
+  summary:
+    "Replace the key, so that whoever knew it can't forge or read new backups",
+  examples: [{
+    line: "pgraft ctl backup key rotate",
+    does: "Do so after a machine was removed or lost",
+  }],
+  options: CONFIRM_OPTIONS,
+  args: {},
+  run: async ({ options }, session) => {
+    if (
+      !await mayProceed(session, options, [
+        "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
+        "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
+      ])
+    ) return EXIT.ok;
+    const key = await session.client.call(BACKUP_KEY_RESPONSE, {
+      method: "POST",
+      path: "/v1/backup-key",
+      isIdempotent: false,
+      checkCommand: LIST_COMMAND,
+    });
+    await printSuccess(
+      session,
+      key,
+      escapeLine(
+        `The backup key is now ${key.id}. Copy backup_keys from a data member again, and run pgraft ctl backup key confirm with the copy`,
+      ),
+    );
+    return EXIT.ok;
+  },
+});
+
 /** The commands of backups that call a node. */
 export const BACKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   defineGroup({
@@ -285,4 +363,13 @@ export const BACKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   VERIFY,
   CANCEL,
   DELETE,
+  defineGroup({
+    path: "ctl backup key",
+    summary:
+      "The keys of backups, which each data member keeps in the file backup_keys in its directory",
+    examples: [{ line: CONFIRM_LINE, does: "Check your copy of that file" }],
+    options: {},
+  }),
+  CONFIRM_KEY,
+  ROTATE_KEY,
 ];

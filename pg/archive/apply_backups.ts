@@ -146,6 +146,9 @@ function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
     const backup = task.backup === null
       ? newestBackup(archive)
       : findBackup(archive.backups, task.backup);
+    if (backup?.hasOldKey) {
+      return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup restore`;
+    }
     return backup
       ? null
       : "There is no such backup; pgraft ctl backup list shows them";

@@ -53,6 +53,12 @@ export function currentBackups(archive: WalArchive): BaseBackup[] {
   );
 }
 
+/** The newest backup that reaches the present, if it has the key in use. */
+export function trustedBackup(archive: WalArchive): BaseBackup | null {
+  const newest = currentBackups(archive).at(-1);
+  return newest && !newest.hasOldKey ? newest : null;
+}
+
 /** Why these backups can't be deleted; null if nothing needs them. */
 export function whyNotDelete(
   archive: WalArchive,

@@ -1,5 +1,6 @@
 import { formatLsn } from "../../base/mod.ts";
 import { currentBackups } from "./catalog.ts";
+import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./key_ring.ts";
 import {
   commonBackupPolicy,
   failedBackupJobs,
@@ -79,6 +80,8 @@ function* archiveProblems(
     }: ${gap.why}. Nothing after it can be restored until the next backup`;
   } else if (!newest) {
     yield "There is no base backup yet; pgraft ctl backup list shows whether one is under way";
+  } else if (newest.hasOldKey) {
+    yield "There is no base backup with the new key yet; pgraft ctl backup list shows whether one is under way";
   } else if (isOverdue(newest.endedAtMs, policy.intervalMs)) {
     yield `The last backup ended ${
       ago(nowMs - newest.endedAtMs)
@@ -113,6 +116,11 @@ export function backupHealthOf(
         ? problems
         : ["The primary has not begun to archive"],
     };
+  }
+  if (isEncrypting(state, members) && !areKeysKept(state)) {
+    problems.push(
+      `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory to a safe place, and run pgraft ctl backup key confirm with the copy`,
+    );
   }
   const tested = archive.tested
     ? `tested ${ago(nowMs - archive.tested.atMs)}`

@@ -7,14 +7,14 @@ import {
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { type BackupHealth, backupHealthOf } from "./health.ts";
-import type { ArchiveState, WalArchive } from "./types.ts";
+import { type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 function healthOf(
   archive: WalArchive | null,
   targets: ArchiveState["targets"] = { 1: usableTarget(), 2: usableTarget() },
 ): BackupHealth | null {
   return backupHealthOf(
-    { archive, targets, command: null },
+    { ...NO_ARCHIVE, archive, targets },
     [1, 2],
     backupDay(1) + 1000,
   );

@@ -10,6 +10,7 @@ export * from "./catalog.ts";
 export * from "./cleanup.ts";
 export * from "./health.ts";
 export * from "./history.ts";
+export * from "./key_ring.ts";
 export * from "./keys.ts";
 export * from "./reducer.ts";
 export * from "./restore_plan.ts";

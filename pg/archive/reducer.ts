@@ -1,5 +1,6 @@
 import { applyBackupChange, assignBackupJob } from "./apply_backups.ts";
 import { sharedWalEnd, type WalHistory } from "./history.ts";
+import { applyKeyChange } from "./key_ring.ts";
 import type {
   ArchiveCommand,
   ArchiveEntry,
@@ -42,6 +43,9 @@ function nextState(
         ? { ...others, [command.member]: command.report }
         : others,
     };
+  }
+  if (command.type === "keys" || command.type === "keys_kept") {
+    return applyKeyChange(state, command, entry);
   }
   if ("epoch" in command && command.epoch !== entry.openEpoch) {
     return `Epoch ${command.epoch} has ended`;

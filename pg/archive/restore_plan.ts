@@ -1,4 +1,9 @@
-import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
+import {
+  forEachInParallel,
+  formatLsn,
+  type Lsn,
+  messageOf,
+} from "../../base/mod.ts";
 import {
   type ArchivedWal,
   openArchivedWal,
@@ -36,6 +41,8 @@ export interface ArchiveContent {
   /** Oldest first. */
   readonly backups: readonly BaseBackup[];
   readonly wal: ArchivedWal;
+  /** The entries of the catalog that are not trusted or can't be read, oldest first. */
+  readonly refused: readonly { readonly id: string; readonly why: string }[];
 }
 
 /** How to reach a state. */
@@ -59,7 +66,7 @@ export async function readArchiveContent(
   const ids = (await store.list("catalog")).filter((name) =>
     /^[\d-]+$/.test(name)
   );
-  const errors: unknown[] = [];
+  const refused: { id: string; why: string }[] = [];
   // One damaged entry must not hide the other backups.
   await forEachInParallel(
     ids,
@@ -67,10 +74,13 @@ export async function readArchiveContent(
     (id) =>
       readJsonObject<BaseBackup>(store, backupKeys(id).entry).then(
         (one) => backups.push(one),
-        (error) => errors.push(error),
+        (error) => refused.push({ id, why: messageOf(error) }),
       ),
   );
-  if (backups.length === 0 && errors.length > 0) throw errors[0];
+  refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
+  if (backups.length === 0 && refused.length > 0) {
+    throw new Error(refused.at(-1)?.why);
+  }
   if (backups.length === 0) return null;
   backups.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
   const history = await readArchivedHistory(
@@ -80,6 +90,7 @@ export async function readArchiveContent(
   return {
     store,
     backups,
+    refused,
     wal: await openArchivedWal(store, history, segmentBytes),
   };
 }

@@ -1,5 +1,5 @@
 import { backoffMs } from "../../base/mod.ts";
-import { activeBackupJob, backupChain, currentBackups } from "./catalog.ts";
+import { activeBackupJob, backupChain, trustedBackup } from "./catalog.ts";
 import type {
   ArchiveState,
   BackupJob,
@@ -67,7 +67,7 @@ export function dueBackupTask(
     failed.length === 0 ||
     Math.abs(nowMs - (failed.at(-1)?.endedAtMs ?? 0)) >=
       backoffMs(failed.length, retry);
-  const newest = currentBackups(archive).at(-1);
+  const newest = trustedBackup(archive);
   const failedTests = failedBackupJobs(archive, "test");
   const isTestDue = newest &&
     isDue(archive.tested?.atMs, policy.testIntervalMs) &&

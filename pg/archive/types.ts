@@ -16,6 +16,10 @@ export interface BaseBackup {
   readonly endedAtMs: number;
   readonly databaseBytes: number;
   readonly storedBytes: number;
+  /** The SHA-256 of its manifest. */
+  readonly manifestDigest: string;
+  /** Its key was replaced, so no member reads it by itself. */
+  readonly hasOldKey?: true;
   /** A failover has discarded WAL before its end. Only its own state can be restored. */
   readonly isAbandoned?: true;
 }
@@ -105,7 +109,11 @@ export interface BackupPolicy {
 
 /** What a member finds at its configured target. */
 export type TargetReport =
-  & { readonly target: string; readonly policy: BackupPolicy }
+  & {
+    readonly target: string;
+    readonly policy: BackupPolicy;
+    readonly encrypts: boolean;
+  }
   & (
     | { readonly kind: "usable"; readonly marker: string }
     | { readonly kind: "unusable"; readonly why: string }
@@ -120,13 +128,35 @@ export interface CommandProgress {
   readonly lsn: Lsn;
 }
 
+/** A key that proves objects, and encrypts them on request. */
+export interface BackupKey {
+  /** Each object carries it. It is no secret. */
+  readonly id: string;
+  readonly secret: string;
+}
+
 /** The replicated state of backups. */
 export interface ArchiveState {
   /** By member ID. A member without a target is absent. */
   readonly targets: Readonly<Record<number, TargetReport>>;
   readonly archive: WalArchive | null;
   readonly command: CommandProgress | null;
+  /** Oldest first. None is ever dropped, and the last is in use. */
+  readonly keys: readonly BackupKey[];
+  /** How many keys there were when an operator last showed a copy of all. */
+  readonly keptKeys: number;
 }
+
+/** A change of the keys. */
+export type KeyChange =
+  | {
+    readonly type: "keys";
+    readonly keys: readonly BackupKey[];
+    /** Whether the last of them takes the place of the key in use. */
+    readonly replaces: boolean;
+    readonly atMs: number;
+  }
+  | { readonly type: "keys_kept"; readonly ids: readonly string[] };
 
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
@@ -185,7 +215,8 @@ export type ArchiveCommand =
     readonly report: TargetReport | null;
   }
   | (PrimaryArchiveChange & { readonly epoch: number })
-  | BackupChange;
+  | BackupChange
+  | KeyChange;
 
 /** The result of an {@linkcode ArchiveCommand}. */
 export type ArchiveResult =
@@ -204,4 +235,6 @@ export const NO_ARCHIVE: ArchiveState = {
   targets: {},
   archive: null,
   command: null,
+  keys: [],
+  keptKeys: 0,
 };

@@ -10,9 +10,7 @@ import {
 import {
   backupKeys,
   type BaseBackup,
-  createJsonObject,
   type ObjectStore,
-  readJsonObject,
 } from "../archive/mod.ts";
 import {
   type BackupFile,
@@ -28,9 +26,11 @@ import {
 import {
   type BackupManifest,
   type BackupProgress,
+  createManifest,
   encodePart,
   type PartPiece,
   percentOf,
+  readManifest,
 } from "./manifest.ts";
 import {
   DATA_PAGE_BYTES,
@@ -238,7 +238,10 @@ async function refuseNewTablespace(
 export async function copyBaseBackup(
   options: BaseBackupOptions,
 ): Promise<
-  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes">
+  Pick<
+    BaseBackup,
+    "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"
+  >
 > {
   const { id, store, dataDir, session, major, superuser, config, parent } =
     options;
@@ -252,7 +255,7 @@ export async function copyBaseBackup(
   }
   const { hasChecksums } = control;
   const former = parent &&
-    await readJsonObject<BackupManifest>(store, backupKeys(parent.id).manifest);
+    await readManifest(store, parent);
   const [start] = await run<{ lsn: string }>(
     startBackupStatement(major),
     `pgraft ${id}`,
@@ -293,8 +296,8 @@ export async function copyBaseBackup(
     databases,
     label: stop?.label ?? "",
   };
-  await createJsonObject(store, backupKeys(id).manifest, manifest);
   return {
+    manifestDigest: await createManifest(store, id, manifest),
     parent: parent && known.size > 0 ? parent.id : null,
     startLsn: requireLsn(start?.lsn),
     endLsn: Math.max(requireLsn(stop?.lsn), requireLsn(end?.lsn)),

@@ -1,3 +1,11 @@
+import { createHash } from "node:crypto";
+import * as v from "valibot";
+import {
+  backupKeys,
+  type BaseBackup,
+  type ObjectStore,
+  readObject,
+} from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
 import type { BackupListing } from "../instance/mod.ts";
 
@@ -9,10 +17,68 @@ export interface BackupManifest extends BackupListing {
   /** By directory name, the transaction that last changed a database's row in `pg_database`. */
   readonly databases: Readonly<Record<string, string>>;
   /** The cluster's parameters and pg_hba rules, for the cluster that is founded from it. */
-  readonly config: ConfigVersion | null;
+  readonly config: Pick<ConfigVersion, "parameters" | "hba"> | null;
   /** The text of `backup_label`. */
   readonly label: string;
   readonly parts: number;
+}
+
+const COUNT = v.pipe(v.number(), v.safeInteger(), v.minValue(0));
+const MANIFEST = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({
+    directories: v.array(v.string()),
+    tablespaces: v.array(v.object({ path: v.string(), location: v.string() })),
+    files: v.array(v.object({ path: v.string(), bytes: COUNT })),
+    major: COUNT,
+    superuser: v.string(),
+    hasChecksums: v.boolean(),
+    databases: v.record(v.string(), v.string()),
+    config: v.nullable(v.object({
+      parameters: v.record(v.string(), v.string()),
+      hba: v.array(v.object({ name: v.string(), rule: v.string() })),
+    })),
+    label: v.string(),
+    parts: COUNT,
+  }),
+);
+
+function digestOf(bytes: Uint8Array): string {
+  return createHash("sha256").update(bytes).digest("hex");
+}
+
+/** Stores a backup's manifest, and returns its digest for the catalog. */
+export async function createManifest(
+  store: ObjectStore,
+  id: string,
+  manifest: BackupManifest,
+): Promise<string> {
+  const bytes = new TextEncoder().encode(JSON.stringify(manifest));
+  await store.create(backupKeys(id).manifest, bytes);
+  return digestOf(bytes);
+}
+
+/** Reads the manifest that a backup's entry in the catalog names. */
+export async function readManifest(
+  store: ObjectStore,
+  { id, manifestDigest }: Pick<BaseBackup, "id" | "manifestDigest">,
+): Promise<BackupManifest> {
+  const key = backupKeys(id).manifest;
+  const bytes = await readObject(store, key);
+  if (digestOf(bytes) !== manifestDigest) {
+    throw new Error(
+      `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
+    );
+  }
+  const { success, output } = v.safeParse(
+    MANIFEST,
+    new TextDecoder().decode(bytes),
+  );
+  if (success) return output;
+  throw new Error(
+    `The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`,
+  );
 }
 
 /** Receives what long work does now. A text may end with a percentage. */

@@ -5,12 +5,7 @@ import {
   systemClock,
   writeAll,
 } from "../../base/mod.ts";
-import {
-  backupKeys,
-  readJsonObject,
-  readObject,
-  type RestorePlan,
-} from "../archive/mod.ts";
+import { backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
   checkDataPath,
@@ -23,6 +18,7 @@ import {
   type BackupProgress,
   decodePart,
   percentOf,
+  readManifest,
 } from "./manifest.ts";
 
 const MAX_DOWNLOADS = 4;
@@ -64,7 +60,7 @@ export async function requireRestoreRoom(
 export function readPlannedManifest(
   { store, backup }: RestorePlan,
 ): Promise<BackupManifest> {
-  return readJsonObject(store, backupKeys(backup.id).manifest);
+  return readManifest(store, backup);
 }
 
 /** Throws if a backup can't be restored at a site. It changes nothing. */
@@ -152,12 +148,10 @@ export async function unpackBackup(
   await checkRestoreSite(manifest, site);
   await makeDirectories(manifest, site);
   const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
-  for (const { id } of chain) {
+  for (const backup of chain) {
+    const { id } = backup;
     const keys = backupKeys(id);
-    const { parts } = await readJsonObject<BackupManifest>(
-      store,
-      keys.manifest,
-    );
+    const { parts } = await readManifest(store, backup);
     await forEachInParallel(
       numbersBetween(0, parts),
       MAX_DOWNLOADS,

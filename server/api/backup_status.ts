@@ -1,14 +1,21 @@
 import { formatLsn } from "../../base/mod.ts";
 import {
+  areKeysKept,
   backupHealthOf,
   type BackupJob,
   type BaseBackup,
   currentBackups,
+  isEncrypting,
   oldestNeededLsn,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
 import { archivingMembers } from "../backup/mod.ts";
-import type { BackupJobJson, BackupJson, BackupsJson } from "../schemas/mod.ts";
+import type {
+  BackupJobJson,
+  BackupJson,
+  BackupKeyJson,
+  BackupsJson,
+} from "../schemas/mod.ts";
 import type { NodeContext } from "./context.ts";
 
 /** How far backups protect the cluster; null if no member has a target. */
@@ -20,6 +27,21 @@ export function backupHealthToJson(
     archivingMembers(machine.cluster()),
     Date.now(),
   );
+}
+
+/** The key in use, without its secret; null before the first archive. */
+export function backupKeyToJson(
+  { machine }: NodeContext,
+): BackupKeyJson | null {
+  const state = machine.archive();
+  const key = state.keys.at(-1);
+  return key
+    ? {
+      id: key.id,
+      encrypts: isEncrypting(state, archivingMembers(machine.cluster())),
+      is_kept: areKeysKept(state),
+    }
+    : null;
 }
 
 /** A job, for the API. */
@@ -79,6 +101,7 @@ export function backupsToJson(context: NodeContext): BackupsJson {
   return {
     health: backupHealthToJson(context),
     archive: archive && archiveToJson(archive),
+    key: backupKeyToJson(context),
     backups:
       archive?.backups.map((one) => backupToJson(one, current.has(one))) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],

@@ -4,24 +4,30 @@ import {
   activeBackupJob,
   type ArchiveResult,
   type BackupChange,
+  type BackupJob,
   type BackupTask,
   currentBackups,
   findBackup,
+  type KeyChange,
   type WalArchive,
   whyNotDelete,
 } from "../../pg/archive/mod.ts";
+import { generateBackupKey } from "../backup/mod.ts";
 import type { Route, RouteCall } from "../http/mod.ts";
 import { Problem } from "../request/mod.ts";
 import {
   BACKUP_JOB_RESPONSE,
+  BACKUP_KEY_RESPONSE,
   BACKUP_NAME_PATTERN,
   BACKUP_RESPONSE,
   type BackupJobJson,
+  type BackupKeyJson,
   BACKUPS_RESPONSE,
 } from "../schemas/mod.ts";
 import {
   backupHealthToJson,
   backupJobToJson,
+  backupKeyToJson,
   backupsToJson,
   backupToJson,
 } from "./backup_status.ts";
@@ -57,6 +63,15 @@ const JOB_BODY = v.variant("kind", [
   }),
 ]);
 
+const COPY_BODY = v.strictObject({
+  key_ids: v.array(
+    v.pipe(
+      v.string(),
+      v.regex(/^[\da-f]{16}$/, "a key's ID has 16 hexadecimal digits"),
+    ),
+  ),
+});
+
 async function requireArchive(
   context: NodeContext,
   call: RouteCall,
@@ -72,11 +87,11 @@ async function requireArchive(
 }
 
 /** Returns the newest job after the change. */
-async function changeBackups(
+async function propose(
   context: NodeContext,
   call: RouteCall,
-  change: BackupChange,
-): Promise<BackupJobJson> {
+  change: BackupChange | KeyChange,
+): Promise<BackupJob | null> {
   const bytes = await proposeForCall(
     context,
     call,
@@ -85,7 +100,67 @@ async function changeBackups(
   );
   const result: ArchiveResult = JSON.parse(new TextDecoder().decode(bytes));
   if (result.kind === "refused") throw new Problem("conflict", result.why);
-  return backupJobToJson(present(result.newestJob, "a job"));
+  return result.newestJob;
+}
+
+async function changeBackups(
+  context: NodeContext,
+  call: RouteCall,
+  change: BackupChange,
+): Promise<BackupJobJson> {
+  return backupJobToJson(
+    present(await propose(context, call, change), "a job"),
+  );
+}
+
+async function changeKeys(
+  context: NodeContext,
+  call: RouteCall,
+  change: KeyChange,
+): Promise<BackupKeyJson> {
+  await requireArchive(context, call);
+  await propose(context, call, change);
+  // A follower may not have applied the change yet.
+  await requireArchive(context, call);
+  return present(backupKeyToJson(context), "a backup key");
+}
+
+function keyRoutes(context: NodeContext): Route[] {
+  return [
+    defineRoute({
+      method: "POST",
+      path: "/v1/backup-key",
+      access: "administer",
+      summary: "Replace the backup key by a new one",
+      answers: jsonAnswers(BACKUP_KEY_RESPONSE),
+      handle: async (_input, call) =>
+        respondWith(
+          BACKUP_KEY_RESPONSE,
+          await changeKeys(context, call, {
+            type: "keys",
+            keys: [generateBackupKey()],
+            replaces: true,
+            atMs: Date.now(),
+          }),
+        ),
+    }),
+    defineRoute({
+      method: "PUT",
+      path: "/v1/backup-key/copy",
+      access: "administer",
+      summary: "Confirm that a copy of all backup keys is kept elsewhere",
+      body: jsonBody(COPY_BODY),
+      answers: jsonAnswers(BACKUP_KEY_RESPONSE),
+      handle: async ({ body }, call) =>
+        respondWith(
+          BACKUP_KEY_RESPONSE,
+          await changeKeys(context, call, {
+            type: "keys_kept",
+            ids: body.key_ids,
+          }),
+        ),
+    }),
+  ];
 }
 
 function deleteRoute(context: NodeContext): Route {
@@ -136,6 +211,7 @@ export function backupRoutes(context: NodeContext): Route[] {
       handle: () => respondWith(BACKUPS_RESPONSE, backupsToJson(context)),
     }),
     deleteRoute(context),
+    ...keyRoutes(context),
     defineRoute({
       method: "POST",
       path: "/v1/backup-job",

@@ -116,6 +116,8 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["DELETE /v1/backups/:backup", { path: "/v1/backups/a", status: 409 }],
   ["POST /v1/backup-job", { body: { kind: "full" }, status: 409 }],
   ["DELETE /v1/backup-job", { status: 409 }],
+  ["POST /v1/backup-key", { status: 409 }],
+  ["PUT /v1/backup-key/copy", { body: { key_ids: [] }, status: 409 }],
   ["GET /v1/users", { status: 409 }],
   ["POST /v1/users", { body: { name: "a", verifier: "clear" }, status: 400 }],
   ["POST /v1/users/password", {

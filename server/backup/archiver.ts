@@ -24,6 +24,7 @@ import {
   walFileOf,
   wholeSegmentOf,
 } from "./backlog.ts";
+import { generateBackupKey } from "./keys.ts";
 import {
   archivingMembers,
   type BackupMember,
@@ -46,6 +47,8 @@ interface Archiver {
   readonly backlog: WalBacklog;
   /** The archive and the epoch whose history is known to be in the target. */
   claimed: string;
+  /** The ID of the key of the last upload. */
+  keyId: string | undefined;
   missingSinceMs: number | null;
 }
 
@@ -55,6 +58,15 @@ async function beginArchive(
   { target, marker }: Pick<WalArchive, "target" | "marker">,
 ): Promise<void> {
   const { epoch, history, systemId, segmentBytes } = copy;
+  if (member.state().keys.length === 0) {
+    const keys = [generateBackupKey()];
+    await member.propose({
+      type: "keys",
+      keys,
+      replaces: false,
+      atMs: Date.now(),
+    });
+  }
   await holdWal(member);
   const lsn = await queryWalEnd(member, copy);
   const beganAtMs = Date.now();
@@ -203,7 +215,13 @@ async function uploadNext(
     }
     archiver.missingSinceMs = null;
   }
-  const objects = nextWalObjects(archive, flushed);
+  // The first tail with a key begins with its segment, so that the next backup needs nothing with the former key.
+  const keyId = member.state().keys.at(-1)?.id;
+  const timeline = keyId === archiver.keyId ? position.timeline : 0;
+  const objects = nextWalObjects({
+    ...archive,
+    position: { ...position, timeline },
+  }, flushed);
   const to = await uploadWalObjects(
     store,
     objects,
@@ -215,6 +233,7 @@ async function uploadNext(
     return await skipMissing(archiver, archive, objects[0]?.endLsn ?? 0);
   }
   archiver.missingSinceMs = null;
+  archiver.keyId = keyId;
   await member.propose({
     type: "advance",
     epoch,
@@ -236,6 +255,7 @@ export function createArchiver(
     targets,
     backlog,
     claimed: "",
+    keyId: undefined,
     missingSinceMs: null,
   };
   return async (copy) => {

@@ -1,9 +1,9 @@
 import { messageOf } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
-  currentBackups,
+  openArchivedWal,
   planRestore,
-  readArchiveContent,
+  trustedBackup,
 } from "../../pg/archive/mod.ts";
 import { restoreForStandby } from "../../pg/backup/mod.ts";
 import { grantOf } from "../../pg/cluster/mod.ts";
@@ -22,7 +22,7 @@ export function createArchiveClone(
   let triedEpoch = 0;
   return async (epoch, dataDir, signal) => {
     const { archive } = state();
-    const backup = archive && currentBackups(archive).at(-1);
+    const backup = archive && trustedBackup(archive);
     const grant = grantOf(ha.state(), epoch);
     if (
       !config.backup.useForClones || !backup ||
@@ -34,13 +34,15 @@ export function createArchiveClone(
     ) return false;
     triedEpoch = epoch;
     try {
-      const content = await readArchiveContent(
-        (await targets.require(archive)).archive(archive.id),
-        archive.segmentBytes,
+      const store = (await targets.require(archive)).archive(archive.id);
+      const { backups, history, segmentBytes } = archive;
+      // The catalog and the history are the replicated ones, not the target's.
+      const wal = await openArchivedWal(store, history, segmentBytes);
+      const plan = await planRestore(
+        { store, backups, wal, refused: [] },
+        { kind: "lsn", lsn: backup.endLsn },
       );
-      const plan = content &&
-        await planRestore(content, { kind: "name", name: backup.id });
-      if (!plan) return false;
+      if (plan?.backup !== backup) return false;
       await restoreForStandby(plan, {
         binaries,
         dataDir,

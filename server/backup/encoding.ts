@@ -6,6 +6,7 @@ import {
   zstdDecompressSync,
 } from "node:zlib";
 import type { ObjectStore } from "../../pg/archive/mod.ts";
+import { damagedObject, type Sealer } from "./seal.ts";
 
 /** Compression runs on the node's event loop, so it gives way after each block. */
 const BLOCK_BYTES = 512 * 1024;
@@ -17,15 +18,13 @@ const FORMAT = 1;
 /** The format, the CRC-32 of the key and the content, and the content's length. Each block follows with its length. */
 const HEADER_BYTES = 9;
 const MAX_CONTENT_BYTES = 512 * 1024 * 1024;
-const NONCE_BYTES = 12;
 
 type Bytes = Uint8Array<ArrayBuffer>;
 
 /** How objects are stored. */
 export interface ObjectEncoding {
   readonly compress: boolean;
-  /** For AES-256-GCM; null for no encryption. */
-  readonly key: CryptoKey | null;
+  readonly sealer: Sealer;
 }
 
 async function pack(
@@ -83,106 +82,29 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
   return content;
 }
 
-/** The object's name is authenticated, so that none can stand in for another. */
-function cipherOf(name: string, iv: Bytes): AesGcmParams {
-  return {
-    name: "AES-GCM",
-    iv,
-    additionalData: new TextEncoder().encode(name),
-  };
-}
-
-async function encrypt(
-  name: string,
-  packed: Bytes,
-  key: CryptoKey,
-): Promise<Bytes> {
-  const nonce = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
-  const encrypted = new Uint8Array(
-    await crypto.subtle.encrypt(cipherOf(name, nonce), key, packed),
-  );
-  const bytes = new Uint8Array(NONCE_BYTES + encrypted.length);
-  bytes.set(nonce);
-  bytes.set(encrypted, NONCE_BYTES);
-  return bytes;
-}
-
-async function decrypt(
-  name: string,
-  bytes: Bytes,
-  key: CryptoKey,
-): Promise<Bytes> {
-  return new Uint8Array(
-    await crypto.subtle.decrypt(
-      cipherOf(name, bytes.subarray(0, NONCE_BYTES)),
-      key,
-      bytes.subarray(NONCE_BYTES),
-    ),
-  );
-}
-
-/** Compresses, checksums and encrypts the objects of a store. `onStored` gets the size of each. */
+/** Compresses, checksums and seals the objects of a store. `onStored` gets the size of each. */
 export function withEncoding(
   store: ObjectStore,
-  { compress, key }: ObjectEncoding,
+  { compress, sealer }: ObjectEncoding,
   onStored?: (bytes: number) => void,
 ): ObjectStore {
   return {
     list: store.list,
     remove: store.remove,
     async create(name, content): Promise<"created" | "exists"> {
-      const packed = await pack(name, content, compress);
-      const bytes = key ? await encrypt(name, packed, key) : packed;
+      const bytes = await sealer.seal(
+        name,
+        await pack(name, content, compress),
+      );
       onStored?.(bytes.length);
       return await store.create(name, bytes);
     },
     async read(name): Promise<Bytes | null> {
       const bytes = await store.read(name);
-      try {
-        return bytes &&
-          await unpack(name, key ? await decrypt(name, bytes, key) : bytes);
-      } catch (cause) {
-        throw new Error(
-          `The object ${name} is damaged. Check the target's storage, and make a full backup`,
-          { cause },
-        );
-      }
+      return bytes &&
+        await unpack(name, await sealer.open(name, bytes)).catch((cause) => {
+          throw damagedObject(name, cause);
+        });
     },
-  };
-}
-
-/** Derives a target's key from the key file's text, and a value by which a wrong one is told from damage. */
-export async function deriveTargetKey(
-  secret: string,
-  marker: string,
-): Promise<{ readonly key: CryptoKey; readonly check: string }> {
-  const bytesOf = (text: string): Bytes => new TextEncoder().encode(text);
-  const source = await crypto.subtle.importKey(
-    "raw",
-    bytesOf(secret),
-    "HKDF",
-    false,
-    ["deriveBits"],
-  );
-  const derive = (use: string): Promise<ArrayBuffer> =>
-    crypto.subtle.deriveBits(
-      {
-        name: "HKDF",
-        hash: "SHA-256",
-        salt: bytesOf(marker),
-        info: bytesOf(use),
-      },
-      source,
-      256,
-    );
-  return {
-    key: await crypto.subtle.importKey(
-      "raw",
-      await derive("pgraft backup key"),
-      "AES-GCM",
-      false,
-      ["encrypt", "decrypt"],
-    ),
-    check: new Uint8Array(await derive("pgraft backup check")).toHex(),
   };
 }

@@ -1,15 +1,35 @@
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
+import { messageOf } from "../../base/mod.ts";
 import { type ObjectStore, readObject } from "../../pg/archive/mod.ts";
 import { randomObject } from "../../tests/kits/server/store/contract.ts";
-import { deriveTargetKey, withEncoding } from "./encoding.ts";
+import { type ObjectEncoding, withEncoding } from "./encoding.ts";
+import { generateBackupKey } from "./keys.ts";
+import { type Protection, Sealer } from "./seal.ts";
 
 const BLOCK = 512 * 1024;
-const { key: KEY, check: CHECK } = await deriveTargetKey("secret", "marker");
-const ENCODINGS = [null, KEY].flatMap((key) =>
-  [false, true].map((compress) => ({ key, compress }))
+const KEY = generateBackupKey();
+const ENCODINGS = [false, true].flatMap((encrypts) =>
+  [false, true].map((compress) => ({
+    encrypts,
+    ...encodingOf({ encrypts }),
+    compress,
+  }))
 );
 const TEXT = new TextEncoder().encode("a row ".repeat(12));
+
+function encodingOf(
+  protection: Partial<Protection>,
+  marker = "marker",
+): ObjectEncoding {
+  return {
+    compress: true,
+    sealer: new Sealer(
+      marker,
+      () => ({ keys: [KEY], encrypts: false, waivers: null, ...protection }),
+    ),
+  };
+}
 
 /** Returns the last object under any name. */
 function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
@@ -26,20 +46,20 @@ function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
 
 Deno.test("an object is read as it was stored, whatever compress is by then", async () => {
   const mixed = randomObject(2 * BLOCK + 2).fill(0, BLOCK).subarray(1);
-  for (const { key, compress } of ENCODINGS) {
+  for (const { encrypts, sealer, compress } of ENCODINGS) {
     for (
       const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK), mixed]
     ) {
       const raw = oneObject();
-      const reader = withEncoding(raw, { key, compress: !compress });
+      const reader = withEncoding(raw, { sealer, compress: !compress });
       assertEquals(await reader.read("a"), null);
       let size = 0;
-      await withEncoding(raw, { key, compress }, (bytes) => size = bytes)
+      await withEncoding(raw, { sealer, compress }, (bytes) => size = bytes)
         .create("a", content);
       assertEquals(Buffer.compare(await readObject(reader, "a"), content), 0);
       const stored = Buffer.from(await readObject(raw, "a"));
       assertEquals(stored.length, size);
-      if (content === TEXT) assertEquals(stored.includes("a row"), !key);
+      if (content === TEXT) assertEquals(stored.includes("a row"), !encrypts);
       if (content === mixed) assertEquals(size < content.length, compress);
     }
   }
@@ -58,14 +78,14 @@ Deno.test("a changed, cut, lengthened or renamed object is refused", async () =>
       const bytes of [
         ...damaged,
         good.map(() => 0),
+        good.with(0, (good[0] ?? 0) ^ 1),
         Uint8Array.of(...good, 0),
       ]
     ) {
-      await assertRejects(
-        () => withEncoding(oneObject(bytes), encoding).read("a"),
-        Error,
-        "a is damaged",
+      const error = await assertRejects(() =>
+        withEncoding(oneObject(bytes), encoding).read("a")
       );
+      assertMatch(messageOf(error), /^The object a .*forged/);
     }
     await assertRejects(
       () => withEncoding(raw, encoding).read("b"),
@@ -75,20 +95,62 @@ Deno.test("a changed, cut, lengthened or renamed object is refused", async () =>
   }
 });
 
-Deno.test("another secret or marker gives a key that reads nothing", async () => {
-  const raw = oneObject();
-  await withEncoding(raw, { key: KEY, compress: true }).create("a", TEXT);
-  for (
-    const { key, check } of [
-      await deriveTargetKey("other", "marker"),
-      await deriveTargetKey("secret", "other"),
-    ]
-  ) {
-    assert(check !== CHECK);
-    await assertRejects(
-      () => withEncoding(raw, { key, compress: true }).read("a"),
-      Error,
-      "damaged",
+Deno.test("only the key in use proves an object, unless an operator waives that", async () => {
+  const other = generateBackupKey();
+  const none = { oldKeys: false, unverified: false };
+  const [oldKeys, unverified] = [{ ...none, oldKeys: true }, {
+    ...none,
+    unverified: true,
+  }];
+  const cases: [string, boolean, ObjectEncoding, RegExp][] = [
+    ["a", false, encodingOf({}, "another marker"), /damaged or forged/],
+    [
+      "a",
+      false,
+      encodingOf({ waivers: unverified }, "another marker"),
+      /damaged or forged/,
+    ],
+    [
+      "a",
+      false,
+      encodingOf({ keys: [other] }),
+      /unknown key.*who writes to the target$/,
+    ],
+    [
+      "a",
+      false,
+      encodingOf({ keys: [], waivers: none }),
+      /may be forged.*add --unverified/,
+    ],
+    [
+      "a",
+      false,
+      encodingOf({ keys: [other], waivers: oldKeys }),
+      /unknown key/,
+    ],
+    ["a", false, encodingOf({ keys: [], waivers: unverified }), /^read$/],
+    [
+      "a",
+      true,
+      encodingOf({ keys: [], waivers: unverified }),
+      /can't be read without that key/,
+    ],
+    ["a", true, encodingOf({ keys: [KEY, other] }), /replaced key.*forged it$/],
+    [
+      "a",
+      false,
+      encodingOf({ keys: [KEY, other], waivers: unverified }),
+      /add --old-keys/,
+    ],
+    ["a", true, encodingOf({ keys: [KEY, other], waivers: oldKeys }), /^read$/],
+    ["a/history/1", true, encodingOf({ keys: [KEY, other] }), /^read$/],
+  ];
+  for (const [name, encrypts, reader, want] of cases) {
+    const raw = oneObject();
+    await withEncoding(raw, encodingOf({ encrypts })).create(name, TEXT);
+    assertMatch(
+      await withEncoding(raw, reader).read(name).then(() => "read", messageOf),
+      want,
     );
   }
 });

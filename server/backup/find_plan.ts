@@ -1,8 +1,9 @@
-import { formatLsn } from "../../base/mod.ts";
+import { formatLsn, messageOf } from "../../base/mod.ts";
 import {
   type ArchiveContent,
   type ArchiveIdentity,
   backupChain,
+  type BackupKey,
   describeRestorable,
   findBackup,
   planRestore,
@@ -11,7 +12,13 @@ import {
   type RestorePlan,
   type RestoreTarget,
 } from "../../pg/archive/mod.ts";
-import { ARCHIVES_FOLDER, openTarget, type TargetAccess } from "./target.ts";
+import type { Waivers } from "./seal.ts";
+import {
+  ARCHIVES_FOLDER,
+  type BackupTarget,
+  openTarget,
+  type TargetAccess,
+} from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -20,7 +27,7 @@ export interface FoundPlan {
 }
 
 /** What an operator asks of a restore. */
-export interface RestoreChoice {
+export interface RestoreChoice extends Waivers {
   readonly to: RestoreTarget;
   /** An archive's ID; null to search all of the target. */
   readonly archive: string | null;
@@ -44,9 +51,35 @@ function withOnlyChainOf(
   };
 }
 
+async function readCandidate(
+  target: BackupTarget,
+  id: string,
+  { to, from }: RestoreChoice,
+): Promise<Candidate | null> {
+  const identity = await readJsonObject<ArchiveIdentity>(
+    target.store,
+    `${ARCHIVES_FOLDER}/${id}`,
+  );
+  const content = await readArchiveContent(
+    target.archive(id),
+    identity.segmentBytes,
+  );
+  return content && {
+    ...identity,
+    content,
+    plan: await planRestore(
+      from === null ? content : withOnlyChainOf(content, from),
+      to,
+    ),
+  };
+}
+
 function offers(candidates: readonly Candidate[]): string {
   return candidates.flatMap(({ id, content }) =>
-    describeRestorable(content).map((line) => `\n  archive ${id}: ${line}`)
+    [
+      ...describeRestorable(content),
+      ...content.refused.slice(-1).map(({ why }) => why),
+    ].map((line) => `\n  archive ${id}: ${line}`)
   ).join("");
 }
 
@@ -67,14 +100,20 @@ function describeTarget(to: RestoreTarget): string {
  * Finds the way to a state in a target. A target has one archive for each founding and each major version.
  *
  * @param access The target.
+ * @param keys Those that prove its objects, oldest first.
  * @param choice The state.
  * @throws {Error} If no archive has that state, or several have. It says what would work.
  */
 export async function findRestorePlan(
   access: TargetAccess,
-  { to, archive: only, from }: RestoreChoice,
+  keys: readonly BackupKey[],
+  choice: RestoreChoice,
 ): Promise<FoundPlan> {
-  const target = await openTarget(access);
+  const { to, archive: only, from, unverified } = choice;
+  const target = await openTarget(
+    access,
+    () => ({ keys, encrypts: false, waivers: choice }),
+  );
   if (target === null) {
     throw new Error(
       `${access.name} holds no archive of pgraft: check the target, and that it is mounted`,
@@ -89,33 +128,26 @@ export async function findRestorePlan(
     );
   }
   const candidates: Candidate[] = [];
+  const unread = new Map<string, string>();
   for (const id of only === null ? ids : [only]) {
-    const identity = await readJsonObject<ArchiveIdentity>(
-      target.store,
-      `${ARCHIVES_FOLDER}/${id}`,
-    );
-    const content = await readArchiveContent(
-      target.archive(id),
-      identity.segmentBytes,
-    );
-    if (content) {
-      candidates.push({
-        ...identity,
-        content,
-        plan: await planRestore(
-          from === null ? content : withOnlyChainOf(content, from),
-          to,
-        ),
-      });
+    try {
+      const candidate = await readCandidate(target, id, choice);
+      if (candidate) candidates.push(candidate);
+    } catch (error) {
+      if (only !== null || ids.length === 1) throw error;
+      unread.set(id, messageOf(error));
     }
   }
+  const unreadLines = [...unread].map(([id, why]) =>
+    `\n  archive ${id}: ${why}`
+  ).join("");
   const fitting = candidates.filter(({ plan }) => plan !== null);
   const chosen = fitting.at(-1);
   if (!chosen?.plan) {
     throw new Error(
       `${access.name} does not have ${describeTarget(to)}${
         from === null ? "" : ` after a backup ${from}`
-      }. It has${offers(candidates) || " no finished backup"}`,
+      }. It has${offers(candidates) + unreadLines || " no finished backup"}`,
     );
   }
   // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
@@ -127,23 +159,38 @@ export async function findRestorePlan(
     );
   }
   const { plan, content, id } = chosen;
+  // An archive that has a time was the cluster's at that time. Any other state may be in one that can't be read.
+  if ([...unread.keys()].some((other) => to.kind !== "time" || other > id)) {
+    throw new Error(
+      `Not all archives can be read. Choose one with --archive:${
+        offers(fitting)
+      }${unreadLines}`,
+    );
+  }
   const unused = to.kind === "latest" && id !== ids.at(-1)
     ? [`The newer archive ${ids.at(-1)} is not used`]
     : [];
   return {
     plan,
-    notes: [...notesOn(plan, content, target.cluster), ...unused],
+    notes: [
+      ...notesOn(plan, content, target.cluster),
+      ...unused,
+      ...unverified
+        ? ["With --unverified, a forged object is not noticed"]
+        : [],
+    ],
   };
 }
 
 function* notesOn(
   { backup, chain, stretch, stop, wal }: RestorePlan,
-  { backups }: ArchiveContent,
+  { backups, refused }: ArchiveContent,
   cluster: string,
 ): Generator<string> {
   yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${
     new Date(stretch.atMs).toISOString()
   }`;
+  yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   if (stop.kind === "latest" && stretch !== wal.stretches.at(-1)) {
     yield `The archive has a gap at ${
       formatLsn(stretch.endLsn)

@@ -10,6 +10,7 @@ import {
   backupKeys,
   type BaseBackup,
   createJsonObject,
+  findBackup,
   headOfHistory,
   newestBackup,
   planRestore,
@@ -99,12 +100,13 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const session = await member.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => void session.end().catch(() => {}));
+  const newest = newestBackup(archive);
   const copied = await copyBaseBackup({
     ...{ id, store, dataDir, session, superuser, maxRate, signal, onProgress },
     requestedAtMs: job.createdAtMs,
     major: member.binaries.major,
     config: newestConfig(member.ha.state()),
-    parent: job.task.kind === "full" ? null : newestBackup(archive),
+    parent: job.task.kind === "full" || newest?.hasOldKey ? null : newest,
   }).finally(() => session.end());
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
@@ -144,6 +146,12 @@ async function testRestore(
       content,
       name === null ? { kind: "latest" } : { kind: "name", name },
     );
+  const refused = content?.refused.findLast(({ id }) =>
+    name === null
+      ? id > (plan?.backup.id ?? "")
+      : id === findBackup(archive.backups, name)?.id
+  );
+  if (refused) throw new Error(refused.why);
   if (
     !plan ||
     name === null &&
@@ -151,6 +159,16 @@ async function testRestore(
   ) {
     throw new Error(
       "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
+    );
+  }
+  for (const { id, manifestDigest } of plan.chain) {
+    if (findBackup(archive.backups, id)?.manifestDigest === manifestDigest) {
+      continue;
+    }
+    throw new Error(
+      `The object ${archive.id}/${
+        backupKeys(id).entry
+      } is not in the cluster's catalog, so it may be forged or put back. Find out who writes to the target, and make a full backup`,
     );
   }
   const { endLsn } = plan.stretch;

@@ -6,6 +6,7 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
+import { NO_ARCHIVE } from "../../pg/archive/mod.ts";
 import { logger } from "../observe/mod.ts";
 import { createCommandHandover } from "./archive_command.ts";
 import { createArchiver, manageArchive } from "./archiver.ts";
@@ -13,6 +14,7 @@ import { createWalBacklog } from "./backlog.ts";
 import { createArchivedWalReader } from "./catch_up.ts";
 import { createArchiveClone } from "./clone.ts";
 import { createJobWorker } from "./jobs.ts";
+import { keepKeys } from "./keys.ts";
 import {
   type BackupMember,
   type ServingCopy,
@@ -69,7 +71,13 @@ export function startBackupService(member: BackupMember): BackupService {
       const copy = await servingCopy();
       if (copy && (role === "any" || role === copy.role)) await step(copy);
     };
+  let kept = NO_ARCHIVE.keys;
   const steps = {
+    async keys(): Promise<void> {
+      const { keys } = member.state();
+      if (keys !== kept) await keepKeys(member.config.node.dataDir, keys);
+      kept = keys;
+    },
     target: targets.run,
     backlog: on("any", backlog.keep),
     archive: on("primary", (copy) => manageArchive(member, copy)),

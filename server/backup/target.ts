@@ -11,7 +11,8 @@ import {
   createS3Store,
   parseS3Credentials,
 } from "../store/mod.ts";
-import { deriveTargetKey, withEncoding } from "./encoding.ts";
+import { withEncoding } from "./encoding.ts";
+import { type Protection, Sealer } from "./seal.ts";
 
 const MARKER_KEY = "pgraft-target.json";
 const MARKER = v.pipe(
@@ -21,7 +22,6 @@ const MARKER = v.pipe(
     format: v.literal(1),
     id: v.string(),
     cluster: v.string(),
-    key_check: v.nullable(v.string()),
   }),
 );
 
@@ -36,7 +36,7 @@ export interface TargetAccess extends Disposable {
   readonly raw: ObjectStore;
 }
 
-/** A target whose marker has been read, and whose key is right. */
+/** A target whose marker has been read. */
 export interface BackupTarget {
   /** Members that read the same ID see the same target. */
   readonly marker: string;
@@ -113,48 +113,35 @@ async function readMarker(
   );
 }
 
-async function keyOf(
-  { settings: { keyFile } }: TargetAccess,
-  marker: string,
-): Promise<Awaited<ReturnType<typeof deriveTargetKey>> | null> {
-  return keyFile === null
-    ? null
-    : await deriveTargetKey(await readSecretFile(keyFile), marker);
-}
-
 /** The error for a target that had a marker. */
 export function markerIsGone(name: string): Error {
   return new Error(
-    `${name} no longer holds this cluster's archive: mount it, or set another target in [backup] to begin anew`,
+    `${name} no longer holds this cluster's archive. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or set another target in [backup] to begin anew`,
   );
 }
 
-/** Opens a target; null if it has no marker. It changes nothing. */
+/**
+ * Opens a target; null if it has no marker. It changes nothing. The marker has no say in how objects are checked, and
+ * each object's proof covers it.
+ */
 export async function openTarget(
   access: TargetAccess,
+  protection: () => Protection,
 ): Promise<BackupTarget | null> {
-  const { name, raw, settings: { compress, keyFile } } = access;
+  const { name, raw, settings: { compress } } = access;
   const marker = await readMarker(access);
   if (marker === null) return null;
-  const { key = null, check = null } = await keyOf(access, marker.id) ?? {};
-  if (check !== marker.key_check) {
-    if (marker.key_check === null) {
-      throw new Error(
-        `${name} is not encrypted: remove key_file from [backup], or use a new target`,
-      );
-    }
-    throw new Error(
-      `${name} is encrypted${
-        keyFile ? ` with another key than that in ${keyFile}` : ""
-      }: name its key with key_file in [backup]`,
-    );
-  }
+  const { id, cluster } = marker;
+  const sealer = new Sealer(JSON.stringify([id, cluster]), protection);
   return {
-    marker: marker.id,
-    cluster: marker.cluster,
-    store: withEncoding(raw, { compress, key }),
-    archive: (id, onStored) =>
-      storeOfArchive(withEncoding(raw, { compress, key }, onStored), id),
+    marker: id,
+    cluster,
+    store: withEncoding(raw, { compress, sealer }),
+    archive: (archive, onStored) =>
+      storeOfArchive(
+        withEncoding(raw, { compress, sealer }, onStored),
+        archive,
+      ),
     async confirm(): Promise<void> {
       if ((await readMarker(access))?.id !== marker.id) {
         throw markerIsGone(name);
@@ -192,11 +179,9 @@ export async function createTargetMarker(
   access: TargetAccess,
   cluster: string,
 ): Promise<void> {
-  const id = crypto.randomUUID();
   await createJsonObject(access.raw, MARKER_KEY, {
     format: 1,
-    id,
+    id: crypto.randomUUID(),
     cluster,
-    key_check: (await keyOf(access, id))?.check ?? null,
   });
 }

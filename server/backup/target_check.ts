@@ -1,11 +1,14 @@
 import { messageOf } from "../../base/mod.ts";
-import type {
-  BackupPolicy,
-  TargetReport,
-  WalArchive,
+import {
+  type BackupPolicy,
+  isEncrypting,
+  type TargetReport,
+  type WalArchive,
 } from "../../pg/archive/mod.ts";
 import { logger } from "../observe/mod.ts";
-import type { BackupMember } from "./member.ts";
+import { changesForLocalKeys, type LocalKeys, readLocalKeys } from "./keys.ts";
+import { archivingMembers, type BackupMember } from "./member.ts";
+import type { Protection } from "./seal.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -29,13 +32,29 @@ export interface TargetCheck extends Disposable {
   ): Promise<BackupTarget>;
 }
 
+function asksForEncryption({ config: { backup } }: BackupMember): boolean {
+  return backup.encrypt || backup.keyFile !== null;
+}
+
+function protectionOf(member: BackupMember): Protection {
+  const state = member.state();
+  return {
+    keys: state.keys,
+    encrypts: asksForEncryption(member) ||
+      isEncrypting(state, archivingMembers(member.ha.state())),
+    waivers: null,
+  };
+}
+
 async function openOwnTarget(
-  { config, ha, state }: BackupMember,
+  member: BackupMember,
   access: TargetAccess,
   wasUsable: boolean,
 ): Promise<BackupTarget> {
+  const { config, ha, state } = member;
   const { name } = access;
-  let target = await openTarget(access);
+  const protection = (): Protection => protectionOf(member);
+  let target = await openTarget(access, protection);
   if (target && target.cluster !== config.cluster.name) {
     throw new Error(
       `${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`,
@@ -48,7 +67,7 @@ async function openOwnTarget(
   }
   if (!wasUsable) await requireWritableTarget(access);
   if (target === null) await createTargetMarker(access, config.cluster.name);
-  target ??= await openTarget(access);
+  target ??= await openTarget(access, protection);
   if (target?.cluster !== config.cluster.name) throw markerIsGone(name);
   return target;
 }
@@ -71,7 +90,11 @@ function policyOf(
 /** Creates the check of a member's target. */
 export function createTargetCheck(member: BackupMember): TargetCheck {
   const { config: { backup, node }, ha: { clock }, signal } = member;
-  const policy = policyOf(backup);
+  const wishes = {
+    policy: policyOf(backup),
+    encrypts: asksForEncryption(member),
+  };
+  let local: LocalKeys = { kept: [], given: [] };
   let access: TargetAccess | null = null;
   let target: BackupTarget | null = null;
   let report: TargetReport | null = null;
@@ -80,9 +103,15 @@ export function createTargetCheck(member: BackupMember): TargetCheck {
 
   async function look(name: string): Promise<void> {
     try {
+      local = await readLocalKeys(member.config);
       access ??= await accessTarget(name, backup, signal);
       target = await openOwnTarget(member, access, target !== null);
-      report = { kind: "usable", target: name, policy, marker: target.marker };
+      report = {
+        kind: "usable",
+        target: name,
+        ...wishes,
+        marker: target.marker,
+      };
     } catch (error) {
       signal.throwIfAborted();
       if (report?.kind !== "unusable") {
@@ -92,7 +121,7 @@ export function createTargetCheck(member: BackupMember): TargetCheck {
       report = {
         kind: "unusable",
         target: name,
-        policy,
+        ...wishes,
         why: messageOf(error),
       };
     }
@@ -107,6 +136,10 @@ export function createTargetCheck(member: BackupMember): TargetCheck {
   return {
     async run(): Promise<void> {
       await lookIfDue();
+      // Before the report, so that the primary makes a key only if no member brings one.
+      for (const change of changesForLocalKeys(member.state().keys, local)) {
+        await member.propose(change);
+      }
       if (
         JSON.stringify(member.state().targets[node.id] ?? null) ===
           JSON.stringify(report)

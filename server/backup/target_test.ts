@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { listNames, messageOf, present } from "../../base/mod.ts";
+import { listNames, messageOf } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveState,
@@ -22,20 +22,22 @@ import {
   configFrom,
   MINIMAL_ARGS,
 } from "../../tests/kits/server/config/config_kit.ts";
+import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { findRestorePlan } from "./find_plan.ts";
+import { generateBackupKey } from "./keys.ts";
 import type { BackupMember } from "./member.ts";
 import {
   accessTarget,
   ARCHIVES_FOLDER,
   type BackupTarget,
   createTargetMarker,
-  openTarget,
   requireWritableTarget,
   type TargetAccess,
 } from "./target.ts";
 import { createTargetCheck } from "./target_check.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
+const KEYS = [generateBackupKey()];
 const { signal } = new AbortController();
 
 function testTarget(
@@ -94,11 +96,14 @@ async function problemsOf(
 }
 
 testTarget(
-  "members must agree on the directory, the cluster and the key",
+  "members must agree on the directory and the cluster, and a key file must have random keys",
   async ({ name }) => {
-    const keyOf = async (digit: string): Promise<Partial<Setup>> => {
-      const keyFile = `${name}/key${digit}`;
-      await Deno.writeTextFile(keyFile, `${digit}123456789abcdef`.repeat(4), {
+    const keyOf = async (
+      file: string,
+      text = generateBackupKey().secret,
+    ): Promise<Partial<Setup>> => {
+      const keyFile = `${name}/${file}`;
+      await Deno.writeTextFile(keyFile, text, {
         mode: 0o600,
       });
       return { keyFile };
@@ -109,9 +114,13 @@ testTarget(
       [key, key, /^$/],
       [{}, { target: name }, /^The members see different/],
       [{}, { cluster: "blog" }, /^Node 2: .* belongs to the cluster shop/],
-      [key, await keyOf("1"), /^Node 2: .* with another key/],
-      [key, {}, /^Node 2: .* is encrypted: name its key/],
-      [{}, key, /^Node 2: .* is not encrypted/],
+      [key, {}, /^$/],
+      [
+        key,
+        await keyOf("1", "sixteen letters or more"),
+        /^Node 2: .* 32 random bytes/,
+      ],
+      [key, await keyOf("2", "ab".repeat(32)), /^Node 2: .* 32 random bytes/],
       [{ keyFile: `${name}/absent` }, key, /^Node 1: (?!.*Node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
@@ -129,7 +138,7 @@ testTarget(
   async (access) => {
     const { name, raw } = access;
     await createTargetMarker(access, "shop");
-    const { marker, confirm } = present(await openTarget(access), "the target");
+    const { marker, confirm } = await openAsWriter(name, KEYS);
     await confirm();
     await raw.remove("pgraft-target.json");
     await assertRejects(confirm, Error, "no longer holds");
@@ -138,10 +147,10 @@ testTarget(
       await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }),
       /no longer holds/,
     );
-    assertEquals(await openTarget(access), null);
+    assertEquals(await raw.read("pgraft-target.json"), null);
     await createJsonObject(raw, "pgraft-target.json", { format: 2 });
     await assertRejects(
-      () => openTarget(access),
+      () => openAsWriter(name, KEYS),
       Error,
       "damaged, or from a newer",
     );
@@ -202,7 +211,13 @@ testTarget(
       to: RestoreTarget,
       only: string | null = null,
     ): Promise<string> =>
-      findRestorePlan(access, { to, archive: only, from: null }).then(
+      findRestorePlan(access, KEYS, {
+        to,
+        archive: only,
+        from: null,
+        oldKeys: false,
+        unverified: false,
+      }).then(
         ({ notes }) => notes.join(),
         messageOf,
       );
@@ -210,7 +225,7 @@ testTarget(
     assertMatch(await find(latest), /holds no archive/);
     await createTargetMarker(access, "shop");
     assertMatch(await find(latest), /no finished backup/);
-    const target = present(await openTarget(access), "the target");
+    const target = await openAsWriter(access.name, KEYS);
     await addArchive(target, "a", [1, 3]);
     const offer =
       /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
@@ -233,5 +248,22 @@ testTarget(
     );
     assertMatch(await find(latest, "a"), /newer archive b is not used/);
     assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
+    const forger = await openAsWriter(access.name, [generateBackupKey()]);
+    await createJsonObject(
+      forger.archive("b"),
+      backupKeys("5").entry,
+      sampleBackup(5),
+    );
+    assertMatch(
+      await find(latest, "b"),
+      /^Backup 4 .*catalog.5 has the unknown key/,
+    );
+    await access.raw.remove(`${ARCHIVES_FOLDER}/b`);
+    await addArchive(forger, "c", [4]);
+    assertMatch(
+      await find(latest),
+      /^Not all .*\n {2}archive a.*\n {2}archive c: .*unknown key/,
+    );
+    assertMatch(await find(latest, "a"), /^Backup 3 /);
   },
 );

@@ -57,13 +57,20 @@ export const BACKUP_SETTINGS = {
     default: "",
     help: "Where backups go; the same on all data members",
   }),
+  encrypt: defineSetting({
+    key: "encrypt",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether backups are encrypted; without a copy of the key they then can't be restored",
+  }),
   keyFile: defineSetting({
     key: "key_file",
-    type: optionalType(PATH_TYPE, "no encryption"),
+    type: optionalType(PATH_TYPE, "the key that pgraft makes"),
     default: "",
     leadsToSecret: true,
     help:
-      "The file of the key that encrypts backups; without it they can't be restored",
+      "A file with backup keys: for a restore, or to encrypt with a key of your own",
   }),
   compress: defineSetting({
     key: "compress",

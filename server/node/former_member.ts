@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import { RESTORED_FILE } from "./restored_node.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { BACKLOG_DIRECTORY } from "../backup/mod.ts";
 import { STATUS_RESPONSE } from "../schemas/mod.ts";
 import { pollUntil, systemClock, writePrivateFile } from "../../base/mod.ts";
@@ -25,6 +26,7 @@ const MEMBER_FILES = [
   JOIN_SECRET_FILE,
   REMOVAL_FILE,
   BACKLOG_DIRECTORY,
+  BACKUP_KEYS_FILE,
   RESTORED_FILE,
 ];
 const JOIN_TIMEOUT_MS = 30_000;

@@ -7,7 +7,11 @@ import {
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
-import type { RestorePlan } from "../../pg/archive/mod.ts";
+import {
+  type BackupKey,
+  type RestorePlan,
+  withKeys,
+} from "../../pg/archive/mod.ts";
 import {
   type BackupManifest,
   checkRestoreSite,
@@ -24,6 +28,8 @@ import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import {
   accessTarget,
   findRestorePlan,
+  keepKeys,
+  readLocalKeys,
   type RestoreChoice,
   temporarySiteOf,
 } from "../backup/mod.ts";
@@ -57,6 +63,7 @@ export interface OpenPreview {
 }
 
 interface Prepared extends Disposable {
+  readonly keys: readonly BackupKey[];
   readonly plan: RestorePlan;
   readonly manifest: BackupManifest;
   readonly instance: Instance;
@@ -76,9 +83,12 @@ async function prepare(
       "No archive is named: give --target, or set target in [backup]",
     );
   }
+  const { kept, given } = await readLocalKeys(config);
+  const keys = withKeys(kept, given, true);
   using stack = new DisposableStack();
   const { plan, notes } = await findRestorePlan(
     stack.use(await accessTarget(backup.target, backup, signal)),
+    keys,
     choice,
   );
   for (const note of notes) onProgress(note);
@@ -116,6 +126,7 @@ async function prepare(
   await removeTemporaryCopy(site.dataDir);
   const held = stack.move();
   return {
+    keys,
     plan,
     manifest,
     instance,
@@ -199,6 +210,7 @@ export async function restoreLocalNode(
   if (options.isDryRun) return ["Dry run: this can be restored here."];
   using _lock = await lockLocalNode(config);
   await refuseUsedNode(config);
+  await keepKeys(node.dataDir, prepared.keys);
   await markRestored(config, manifest.config);
   const reached = await instance.install((dataDir) =>
     restoreDatabase(plan, manifest, { ...site, dataDir })

@@ -7,7 +7,7 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
-import type { ConfigVersion } from "../../pg/cluster/mod.ts";
+import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import type { Node } from "./node.ts";
 
@@ -18,7 +18,7 @@ const POLL_MS = 200;
 /** Has a node found a cluster alone at its next start, with the configuration that a backup has recorded. */
 export function markRestored(
   { node }: NodeConfig,
-  former: ConfigVersion | null,
+  former: BackupManifest["config"],
 ): Promise<void> {
   return writePrivateFile(
     join(node.dataDir, RESTORED_FILE),
@@ -42,7 +42,7 @@ export async function configAfterRestore(
       } to begin with an empty database`,
     );
   }
-  const former: ConfigVersion | null = JSON.parse(text);
+  const former: BackupManifest["config"] = JSON.parse(text);
   // A copy must not write to the archive of the cluster that it came from.
   const inherited = Object.entries(former?.parameters ?? {}).filter(([name]) =>
     !name.startsWith("archive_")

@@ -45,6 +45,20 @@ export const BACKUP_JOB_RESPONSE = responseSchema(
 /** A backup or a test restore. */
 export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
 
+export const BACKUP_KEY_RESPONSE = responseSchema(
+  "The key that proves new objects of the archive",
+  {
+    id: described(v.string(), "It is no secret"),
+    encrypts: v.boolean(),
+    is_kept: described(
+      v.boolean(),
+      "Whether an operator has confirmed a copy of all keys",
+    ),
+  },
+);
+/** The backup key in use. */
+export type BackupKeyJson = JsonOf<typeof BACKUP_KEY_RESPONSE>;
+
 export const BACKUPS_RESPONSE = responseSchema(
   "The archive and its backups, as this node knows them",
   {
@@ -76,6 +90,7 @@ export const BACKUPS_RESPONSE = responseSchema(
         }),
       ),
     })),
+    key: v.nullable(BACKUP_KEY_RESPONSE),
     backups: v.array(BACKUP_RESPONSE),
     jobs: described(
       v.array(BACKUP_JOB_RESPONSE),

@@ -9,7 +9,7 @@ import { dataTable, factList, panel, quiet, whenRead } from "./parts.js";
  * @param {ViewInput} input
  * @param {BackupsJson} backups
  */
-function archivePanel(input, { health, archive, jobs }) {
+function archivePanel(input, { health, archive, key, jobs }) {
   if (!health) {
     return panel(
       "No backups are set up",
@@ -41,6 +41,13 @@ function archivePanel(input, { health, archive, jobs }) {
     ),
     factList([
       ["Target", archive?.target ?? null],
+      [
+        "Key",
+        key &&
+        `${key.id}, ${
+          key.encrypts ? "encrypts" : "proves but does not encrypt"
+        }, ${key.is_kept ? "a copy is confirmed" : "no copy is confirmed"}`,
+      ],
       ["Every second since", time(archive?.restorable_from_ms)],
       [
         "Archived up to",

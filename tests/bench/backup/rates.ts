@@ -79,6 +79,7 @@ function pgraftTool(cluster: PgCluster): Tool {
     restore: ({ name, scratch, dataDir }) =>
       runWithNodeFlags([
         ...flagsOfNode(cluster.node(1)),
+        `--backup-key-file=${cluster.node(1).agent.directory}/backup_keys`,
         `--node-data-dir=${scratch}`,
         `--postgresql-data-dir=${dataDir}`,
         `--cluster-members=1@127.0.0.1:${port}`,

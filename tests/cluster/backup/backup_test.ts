@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname } from "node:path";
-import { pathExists } from "../../../base/mod.ts";
+import { pathExists, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import {
@@ -16,6 +16,7 @@ import {
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import {
@@ -69,7 +70,7 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
       ],
       [
         `--preview --to latest --backup-key-file ${cluster.root}/token`,
-        /encrypted with another key/,
+        /must be a backup key/,
       ],
     ] as const
   ) {
@@ -104,6 +105,35 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   );
 }
 
+async function distrustsAReplacedKey(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  const { backups } = await untilRestorable(cluster);
+  const [old] = await untilKeys(cluster, 1);
+  await runCtl(cluster, "backup key rotate --yes");
+  await untilBackups(
+    cluster,
+    "a backup has the new key",
+    (now) => now.backups.length > backups.length,
+  );
+  await untilKeys(cluster, 2);
+  {
+    await using forged = await forgeObject(
+      cluster,
+      target,
+      "manifest",
+      present(old, "a key"),
+    );
+    assertMatch(
+      (await tryCtl(cluster, "backup verify")).err,
+      new RegExp(`${forged.name} has the replaced key .* forged`),
+    );
+  }
+  // A standby has made it, so it begins in a segment that has tails with the old key.
+  await runBackupCtl(cluster, "verify");
+}
+
 /** Follows "Restore a cluster" of docs/backup.md on the same machines. */
 async function restoresInPlace(
   cluster: PgCluster,
@@ -111,13 +141,25 @@ async function restoresInPlace(
 ): Promise<void> {
   await runCtl(cluster, "config set work_mem=7MB");
   await runBackupCtl(cluster, "create");
+  const { key } = await untilRestorable(cluster);
   const content = await onPrimary(cluster, CONTENT_QUERY);
   const rows = await losesTheSite(cluster, target.setBlocked);
   const line = docBlock("docs/backup.md#restore", {
     "s3://backups/shop": target.path,
+    "/media/safe": `${cluster.node(1).agent.directory}.old`,
   });
   for (const { agent } of cluster.nodes) {
     await Deno.rename(agent.directory, `${agent.directory}.old`);
+    if (agent === cluster.node(1).agent) {
+      assertMatch(
+        await runWithNodeFlags(
+          [`--config=${agent.configFile}`],
+          "pgraft restore --to latest",
+          1,
+        ),
+        /--backup-key-file.*add --unverified/,
+      );
+    }
     await runWithNodeFlags([`--config=${agent.configFile}`], line);
   }
   for (const node of cluster.nodes) node.restart();
@@ -125,7 +167,7 @@ async function restoresInPlace(
   await assertHasRows(cluster, rows);
   assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
-  await untilRestorable(cluster);
+  assertEquals((await untilRestorable(cluster)).key, key);
   assertMatch(
     await runWithNodeFlags(
       flagsOfNode(cluster.node(1)),
@@ -149,6 +191,10 @@ Deno.test("a cluster with a backup target", async (t) => {
         ],
         ["gives a dropped table back", rescuesATable, "pg_dump", "psql"],
         ["refuses what can't work, and says what would", refusesBadInput],
+        [
+          "changes its key, and refuses what is forged with the old one",
+          (cluster) => distrustsAReplacedKey(cluster, target),
+        ],
         [
           "is restored from the archive alone, with each row of a failover while the target was blocked",
           (cluster) => restoresInPlace(cluster, target),

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present, readCommandLine } from "../../../base/mod.ts";
+import { generateBackupKey } from "../../../server/backup/mod.ts";
 import type { BackupsJson } from "../../../server/schemas/mod.ts";
 import { runMain } from "../cli/cli_kit.ts";
 import {
@@ -29,32 +30,37 @@ export interface TestTarget extends AsyncDisposable {
   /** Its parent, for other files of the test. */
   readonly root: string;
   readonly path: string;
-  /** The settings that name it and its key. */
+  /** The settings that name it. */
   readonly flags: Readonly<Record<string, string>>;
+  readonly keyFile: string;
+  /** Those, and the key file, so that another cluster can restore from it. */
+  readonly encryptedFlags: Readonly<Record<string, string>>;
   setBlocked(isBlocked: boolean): Promise<void>;
 }
 
-/** Makes an encrypted target. */
+/** Makes a target. */
 export async function makeTestTarget(): Promise<TestTarget> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   const [path, key] = [join(root, "target"), join(root, "key")];
   await Deno.mkdir(path);
-  await Deno.writeTextFile(key, crypto.randomUUID(), { mode: 0o600 });
+  await Deno.writeTextFile(key, generateBackupKey().secret, { mode: 0o600 });
   await giveToNodes(root);
   const setBlocked = (isBlocked: boolean): Promise<void> =>
     Deno.chmod(path, isBlocked ? 0 : 0o700);
+  // No scheduled job falls into a test but the first ones.
+  const flags = {
+    "backup-target": path,
+    "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(
+      11,
+      16,
+    ),
+  };
   return {
     root,
     path,
-    // No scheduled job falls into a test but the first ones.
-    flags: {
-      "backup-target": path,
-      "backup-key-file": key,
-      "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(
-        11,
-        16,
-      ),
-    },
+    flags,
+    keyFile: key,
+    encryptedFlags: { ...flags, "backup-key-file": key },
     setBlocked,
     [Symbol.asyncDispose]: () =>
       setBlocked(false).then(() => Deno.remove(root, { recursive: true })),

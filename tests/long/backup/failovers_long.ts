@@ -37,14 +37,17 @@ const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
 async function countRecords({ root, path }: TestTarget): Promise<number> {
   using access = await accessTarget(
     path,
-    { keyFile: null } as NodeConfig["backup"],
+    {} as NodeConfig["backup"],
     new AbortController().signal,
   );
-  const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, {
-    to: { kind: "latest" },
-    archive: null,
-    from: null,
-  })).plan;
+  const { backup, wal, stretch: { endLsn } } =
+    (await findRestorePlan(access, [], {
+      oldKeys: false,
+      unverified: true,
+      to: { kind: "latest" },
+      archive: null,
+      from: null,
+    })).plan;
   assertEquals(wal.stretches.length, 1);
   const { timeline } = headOfHistory(wal.history);
   assert(
@@ -87,7 +90,6 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
   await using target = await makeTestTarget();
   const flags = {
     ...target.flags,
-    "backup-key-file": "",
     "backup-test-interval": "0",
   };
   const rows = await withPgCluster({
@@ -126,7 +128,7 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come w
     () =>
       withRestoredCluster(
         { flags, size: 1 },
-        "pgraft restore --to latest",
+        "pgraft restore --to latest --unverified",
         (cluster) => assertHasRows(cluster, rows),
       ),
   );

@@ -269,7 +269,7 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
   const options = {
     size: 1,
     extension: true,
-    flags: { ...target.flags, "backup-test-interval": "0" },
+    flags: { ...target.encryptedFlags, "backup-test-interval": "0" },
   };
   const space = join(target.root, "space");
   await Deno.mkdir(space);

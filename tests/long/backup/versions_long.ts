@@ -35,7 +35,7 @@ for (const major of [16, 17, 18, 19]) {
   Deno.test(`a lost site is restored with each promised row on PostgreSQL ${major}`, async () => {
     await using target = await makeTestTarget();
     await runArchiveTest({
-      ...target.flags,
+      ...target.encryptedFlags,
       "postgresql-version": String(major),
       "postgresql-from-npm": "true",
     }, target.setBlocked);
@@ -54,7 +54,7 @@ Deno.test("a lost site is restored with each promised row from S3, which was awa
   await giveToNodes(credentials);
   await runArchiveTest(
     {
-      ...target.flags,
+      ...target.encryptedFlags,
       "backup-target": `s3://${s3.bucket}/shop`,
       "backup-s3-endpoint": s3.endpoint,
       "backup-s3-region": s3.region,

@@ -195,6 +195,7 @@ async function makeBackup(
   const backup = {
     ...{ id, parent, startLsn, endLsn, timeline: job.epoch },
     ...{ name: null, member: 1, databaseBytes: 0, storedBytes: 0 },
+    manifestDigest: "",
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, process.view.position.atMs),
   };

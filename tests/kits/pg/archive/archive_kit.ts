@@ -30,6 +30,7 @@ export function usableTarget(
     kind: "usable",
     target: "/t",
     marker,
+    encrypts: false,
     policy: { ...SAMPLE_BACKUP_POLICY, ...policy },
   };
 }
@@ -51,6 +52,7 @@ export function sampleBackup(
     endedAtMs: backupDay(day) + 60_000,
     databaseBytes: 1,
     storedBytes: 1,
+    manifestDigest: "",
     ...more,
   };
 }

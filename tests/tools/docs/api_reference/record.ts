@@ -251,6 +251,15 @@ async function recordBackups(): Promise<ApiExample[]> {
         undefined,
         "DELETE",
       );
+      const confirmed = await recordCall(node, "/v1/backup-key/copy", {
+        key_ids: [JSON.parse(listed.response).key.id],
+      }, "PUT");
+      const rotated = await recordCall(
+        node,
+        "/v1/backup-key",
+        undefined,
+        "POST",
+      );
       return [
         {
           ...listed,
@@ -259,6 +268,8 @@ async function recordBackups(): Promise<ApiExample[]> {
         started,
         deleted,
         cancelled,
+        confirmed,
+        rotated,
       ];
     },
   );

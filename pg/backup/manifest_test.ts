@@ -1,0 +1,44 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import type { ObjectStore } from "../archive/mod.ts";
+import {
+  type BackupManifest,
+  createManifest,
+  readManifest,
+} from "./manifest.ts";
+
+const MANIFEST: BackupManifest = {
+  directories: ["base"],
+  tablespaces: [],
+  files: [{ path: "PG_VERSION", bytes: 3 }],
+  major: 18,
+  superuser: "postgres",
+  hasChecksums: true,
+  databases: {},
+  config: null,
+  label: "",
+  parts: 1,
+};
+
+Deno.test("a manifest must be the catalog's, and have the right shape", async () => {
+  let stored: Uint8Array<ArrayBuffer> | null = null;
+  const store: ObjectStore = {
+    create(_key, bytes): Promise<"created"> {
+      stored = bytes;
+      return Promise.resolve("created");
+    },
+    read: () => Promise.resolve(stored),
+    list: () => Promise.resolve([]),
+    remove: () => Promise.resolve(),
+  };
+  const read = (manifestDigest: string): Promise<BackupManifest> =>
+    readManifest(store, { id: "1", manifestDigest });
+  const good = await createManifest(store, "1", MANIFEST);
+  assertEquals(await read(good), MANIFEST);
+  const other = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
+  await assertRejects(
+    () => read(good),
+    Error,
+    "base/1/manifest is not the one in the catalog",
+  );
+  await assertRejects(() => read(other), Error, "is no manifest");
+});
