@@ -1,0 +1,265 @@
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import type { BackupKey } from "../../../pg/archive/mod.ts";
+import { slotName } from "../../../pg/cluster/mod.ts";
+import { generateBackupKey } from "../../../server/backup/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import {
+  BACKUP_WAIT_MS,
+  finishSegments,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  type TestTarget,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
+import {
+  type ForgedKind,
+  forgeObject,
+  untilKeys,
+} from "../../kits/postgres/forgery_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  completeMemberTask,
+  PATIENT_FLAGS,
+  runSteps,
+} from "../../kits/postgres/scenario_kit.ts";
+
+/** Returns what a test restore says to a forged object. */
+async function verifyForged(
+  cluster: PgCluster,
+  target: TestTarget,
+  kind: ForgedKind,
+  key: BackupKey,
+): Promise<string> {
+  await using forged = await forgeObject(cluster, target, kind, key);
+  const { code, err } = await tryCtl(cluster, "backup verify");
+  assertEquals(code, 1, err);
+  assertMatch(err, new RegExp(forged.name));
+  return err;
+}
+
+async function refusesForgeries(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  await untilRestorable(cluster);
+  await finishSegments(cluster, 1);
+  for (const kind of ["manifest", "00000000", "wal"] as const) {
+    assertMatch(
+      await verifyForged(cluster, target, kind, generateBackupKey()),
+      /unknown key \w+, so it may be forged/,
+    );
+  }
+  const [key] = await untilKeys(cluster, 1);
+  assertMatch(
+    await verifyForged(cluster, target, "manifest", present(key, "a key")),
+    /not the one in the catalog/,
+  );
+}
+
+async function changesItsKey(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  await onPrimary(cluster, "create table kept as select 7 as id");
+  await runBackupCtl(cluster, "create before");
+  await runBesideNode(
+    cluster.node(1).agent,
+    docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }),
+  );
+  const [old] = await untilKeys(cluster, 2);
+  await untilBackups(
+    cluster,
+    "a full backup follows",
+    ({ backups }) => backups.length === 3 && backups.at(-1)?.parent === null,
+  );
+  await finishSegments(cluster, 1);
+  for (const kind of ["00000000", "wal"] as const) {
+    assertMatch(
+      await verifyForged(cluster, target, kind, present(old, "a key")),
+      /has the replaced key/,
+    );
+  }
+  await runBackupCtl(cluster, "verify");
+  const line = "pgraft ctl backup restore before";
+  assertMatch(
+    await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1),
+    /add --old-keys/,
+  );
+  await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
+    assertEquals((await session.query("select id from kept")).rows, [["7"]]);
+  });
+}
+
+async function warnsUntilConfirmed(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  assertEquals(await onPrimary(cluster, "select id from kept"), "7");
+  await untilRestorable(cluster);
+  assertMatch((await tryCtl(cluster, "health")).out, /backup key confirm/);
+  assertMatch(
+    await runBesideNode(
+      cluster.node(1).agent,
+      `! pgraft ctl backup key confirm ${target.keyFile} 2>&1`,
+    ),
+    /The copy lacks the key/,
+  );
+  const [key] = await untilKeys(cluster, 1);
+  await runBesideNode(
+    cluster.node(1).agent,
+    docBlock("docs/backup.md#confirm", {
+      "/var/lib/pgraft": cluster.node(1).agent.directory,
+      "/media/safe": target.root,
+    }),
+  );
+  assertNotMatch((await tryCtl(cluster, "health")).out, /backup key/);
+  assertNotMatch(
+    await runCtl(cluster, "backup list --json"),
+    new RegExp(present(key, "a key").secret),
+  );
+}
+
+Deno.test("an archive without any set-up", async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...PATIENT_FLAGS,
+    ...target.flags,
+    "backup-test-interval": "0",
+  };
+  await withPgCluster({ size: 1, flags }, (cluster) =>
+    runSteps(t, cluster, [
+      ["names a forged object, and does not restore it", (cluster) =>
+        refusesForgeries(cluster, target)],
+      ["no longer trusts a replaced key, unless told to", (cluster) =>
+        changesItsKey(cluster, target)],
+    ]));
+  await t.step(
+    "is restored without its key on request, and warns of encryption until a copy is confirmed",
+    () =>
+      withRestoredCluster(
+        { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
+        docBlock("docs/backup.md#unverified", {
+          "s3://backups/shop": target.path,
+        }),
+        (cluster) => warnsUntilConfirmed(cluster, target),
+      ),
+  );
+});
+
+async function clonesNothingForged(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  await using forged = await forgeObject(
+    cluster,
+    target,
+    "00000000",
+    generateBackupKey(),
+  );
+  const standby = present((await cluster.standbys())[0], "a standby");
+  // A process tries the archive once in an epoch, and its first clone may have done so.
+  await standby.kill();
+  standby.restart();
+  await cluster.settled();
+  await completeMemberTask(cluster, standby, "reinit");
+  await untilLogged(
+    standby,
+    new RegExp(`gave no copy.*${forged.name} has the unknown key`),
+  );
+  await cluster.settled();
+}
+
+async function replaysNothingForged(
+  cluster: PgCluster,
+  target: TestTarget,
+): Promise<void> {
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await standby.kill();
+  await finishSegments(cluster, 3);
+  await using forged = await forgeObject(
+    cluster,
+    target,
+    "wal",
+    generateBackupKey(),
+  );
+  const segment = await onPrimary(
+    cluster,
+    "select pg_walfile_name(pg_current_wal_lsn())",
+  );
+  await finishSegments(cluster, 1);
+  await onPrimary(
+    cluster,
+    "checkpoint",
+    `select pg_drop_replication_slot('${slotName(standby.id)}')`,
+  );
+  await until(
+    async () =>
+      await onPrimary(
+          cluster,
+          "select pg_logical_emit_message(true, 'test', '')",
+          "checkpoint",
+          "select min(name) from pg_ls_waldir() where length(name) = 24",
+        ) >= segment || null,
+    { what: "the primary has removed that WAL" },
+  );
+  standby.restart();
+  await untilLogged(standby, new RegExp(`${forged.name} has the unknown key`));
+  await cluster.settled(BACKUP_WAIT_MS);
+}
+
+async function keepsItsKey(cluster: PgCluster): Promise<void> {
+  const { key } = await untilRestorable(cluster);
+  await runCtl(cluster, "secret rotate");
+  const survivor = cluster.node(1);
+  const { epoch } = await cluster.settled();
+  const lost = [cluster.node(2), cluster.node(3)];
+  for (const { agent } of lost) agent.freeze();
+  await Promise.all(lost.map((node) => node.kill()));
+  await until(
+    async () => await survivor.agent.client.leaderId() === 0 || null,
+    { what: "the survivor knows no leader" },
+  );
+  const { code, text } = await (await localCommandOf(survivor.agent))(
+    "recover --lost 2,3",
+  );
+  assertEquals(code, 0, text);
+  await cluster.opened(epoch);
+  assertEquals((await untilRestorable(cluster)).key, key);
+  assertEquals((await tryCtl(cluster, "backup verify")).code, 0);
+}
+
+Deno.test("three members with an archive", async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...PATIENT_FLAGS,
+    ...target.flags,
+    "backup-test-interval": "0",
+    "backup-use-for-clones": "true",
+  };
+  await withPgCluster(
+    { flags, parameters: { wal_keep_size: "0" } },
+    (cluster) =>
+      runSteps(t, cluster, [
+        ["clone nothing forged", (cluster) =>
+          clonesNothingForged(cluster, target)],
+        [
+          "replay no forged WAL",
+          (cluster) =>
+            replaysNothingForged(cluster, target),
+        ],
+        ["keep the key through a new secret and a recovery", keepsItsKey],
+      ]),
+  );
+});
