@@ -237,6 +237,15 @@ groups:
           summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: A certificate expires within a day, or has expired"
           description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
 
+      - alert: PgraftKeysNearQuota
+        expr: pgraft_kv_bytes / pgraft_kv_quota_bytes > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.instance $labels.job \"pgraft\" }}: Keys take more than 80 % of their quota"
+          description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused."
+
       - alert: PgraftRestartPending
         expr: pgraft_postgresql_pending_restart > 0
         for: 1h

@@ -34,6 +34,7 @@ async function openssl(words: readonly string[]): Promise<void> {
 async function certificates(
   kit: InstanceKit,
   name: string,
+  names = "IP:127.0.0.1",
 ): Promise<Certificates> {
   const at = (file: string): string => join(kit.root, `${name}.${file}`);
   const plain = [
@@ -59,11 +60,23 @@ async function certificates(
       "-nodes",
       "-subj",
       "/CN=server",
+      "-addext",
+      `subjectAltName=${names}`,
     ],
     ...["-keyout", at("key"), "-out", at("csr")],
   ]);
   await openssl([
-    ...["x509", "-req", "-in", at("csr"), "-days", "2", "-CAcreateserial"],
+    ...[
+      "x509",
+      "-req",
+      "-in",
+      at("csr"),
+      "-days",
+      "2",
+      "-CAcreateserial",
+      "-copy_extensions",
+      "copy",
+    ],
     ...["-CA", at("ca.crt"), "-CAkey", at("ca.key"), "-out", at("crt")],
   ]);
   return { cert: at("crt"), key: at("key"), ca: at("ca.crt") };
@@ -149,6 +162,21 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
       async () => (await replicationOf(a)).includes("b true"),
     );
   }));
+
+Deno.test(
+  "a standby refuses a certificate of the authority that names another host",
+  { ignore: !PROGRAMS.hasBaseBackup },
+  () =>
+    withKit(async (kit) => {
+      const tls = await certificates(kit, "ours", "DNS:unrelated.example");
+      const primary = await kit.primary("a", { tls });
+      await assertRejects(
+        () => kit.standby("b", primary, { tls }),
+        InstanceError,
+        "does not match host name",
+      );
+    }),
+);
 
 Deno.test("a renewed certificate is taken without a restart", () =>
   withKit(async (kit) => {

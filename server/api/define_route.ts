@@ -54,6 +54,7 @@ export interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
       | "anyContentType"
       | "isData"
       | "isForKeys"
+      | "isSecret"
       | "isDryRun"
       | "summary"
     > {

@@ -129,6 +129,7 @@ function secretRoutes(context: MembershipRouteContext): Route[] {
     defineRoute({
       method: "GET",
       path: "/v1/secret",
+      isSecret: true,
       access: "administer",
       summary: "The secret that lets new nodes into the cluster",
       answers: jsonAnswers(SECRET_RESPONSE),

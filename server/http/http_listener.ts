@@ -21,7 +21,6 @@ import type { TlsSource } from "./tls_store.ts";
 
 /** What a handler knows of its connection. */
 export interface HttpClient {
-  /** Its address; empty on a Unix socket. */
   readonly host: string;
   /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
   trust(): void;
@@ -31,8 +30,8 @@ export interface HttpClient {
 
 /** The options of {@linkcode HttpListener.open}. */
 export interface HttpListenerOptions {
-  /** An address, where port 0 picks a free port, or the path of a Unix socket. */
-  readonly where: HostPort | string;
+  /** Port 0 picks a free port. */
+  readonly where: HostPort;
   /** A response with a `content-length` is sent whole, and any other is streamed. */
   readonly handler: (
     request: RouteRequest,
@@ -105,11 +104,7 @@ export class HttpListener {
   }
 
   get address(): HostPort {
-    const { where } = this.#options;
-    return {
-      host: typeof where === "string" ? "" : where.host,
-      port: this.#port,
-    };
+    return { host: this.#options.where.host, port: this.#port };
   }
 
   stats(): HttpListenerStats {
@@ -138,19 +133,19 @@ export class HttpListener {
   async #listen(): Promise<void> {
     const { where, tls } = this.#options;
     const { promise, resolve, reject } = Promise.withResolvers<void>();
-    const place = typeof where === "string"
-      ? `the socket ${where}`
-      : formatHostPort(where);
     // Later errors are failed accepts, as when files run out. They cost only that connection.
     this.#server.on(
       "error",
       (cause) =>
         reject(
-          new Error(`Can't listen at ${place}: ${messageOf(cause)}`, { cause }),
+          new Error(
+            `Can't listen at ${formatHostPort(where)}: ${messageOf(cause)}`,
+            { cause },
+          ),
         ),
     );
     this.#server.listen(
-      typeof where === "string" ? { path: where } : where,
+      where,
       resolve,
     );
     await promise;

@@ -139,7 +139,11 @@ async function dispatch(
   dispatcher.observe(route, request, response.status, tookMs);
   const isDenied = outcome === "unauthorized" || outcome === "forbidden";
   if (route && (isChange || isDenied || route.access === "administer")) {
-    const kind = !isChange ? "read" : route.isData ? "data" : "control";
+    const kind = !isChange && !route.isSecret
+      ? "read"
+      : route.isData
+      ? "data"
+      : "control";
     // Data writes are frequent, so build the audit record only if it will be logged.
     if (outcome !== "done" || dispatcher.audit.isEnabled(kind)) {
       dispatcher.audit.record({

@@ -261,7 +261,7 @@ Deno.test("every request is observed once, with its route, status and time", asy
   assert(begun === seen.length);
 });
 
-Deno.test("every changing call is written down with who, what and what came of it, and no other one", async () => {
+Deno.test("every change and refusal is written down with who, what and what came of it, and no other one", async () => {
   const told: AuditedCall[] = [];
   const handle: Handle = ({ body }) => {
     if (body === "{}") return jsonResponse({});
@@ -296,14 +296,15 @@ Deno.test("every changing call is written down with who, what and what came of i
       [caller, from, call, request, outcome].join("|")
     ),
     [
+      "nobody|127.0.0.1|GET /a||unauthorized",
       "local operator|unix socket|POST /a|{}|done",
       "local operator|unix socket|POST /a|[]|conflict",
       "token admin|127.0.0.1|POST /a|{}|done",
-      "nobody|127.0.0.1|POST /a||forbidden",
+      "token reader|127.0.0.1|POST /a||forbidden",
       "nobody|127.0.0.1|POST /a||unauthorized",
     ],
   );
-  assertEquals(told[2]?.requestId, "id");
+  assertEquals(told[3]?.requestId, "id");
 });
 
 Deno.test("a change whose caller's time is over does not reach its handler; a read does", async () => {

@@ -69,6 +69,8 @@ export interface Route {
    * @default {false}
    */
   readonly isData?: boolean;
+  /** Whether a read returns a secret. The audit log records it like a change. */
+  readonly isSecret?: boolean;
   /** Whether the right `keys` is enough. The handler must then check the keys against the caller's prefix. */
   readonly isForKeys?: boolean;
   /** Whether a call only checks a change. The audit log says so. */

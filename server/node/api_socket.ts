@@ -3,23 +3,18 @@ import {
   findGroup,
   messageOf,
   openSocketPath,
+  pause,
   systemClock,
 } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
 import { logger } from "../observe/mod.ts";
-import {
-  HTTP_LISTENER_LIMITS,
-  HttpListener,
-  type RouteRequest,
-} from "../http/mod.ts";
 
 /** How long a process that already listens on the socket may take to identify itself. */
 const IDENTIFY_TIMEOUT_MS = 1000;
 /** Only the owner may connect until the socket gets its final mode. */
 const OWNER_ONLY_MASK = 0o177;
 
-/** They come out of the files that the node reserves for itself. */
-const MAX_CONNECTIONS = 256;
+const RELISTEN_MS = 200;
 
 const LOG = logger("api");
 
@@ -40,48 +35,74 @@ export interface SocketServer {
  */
 export async function serveSocket(
   { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
-  handler: (request: RouteRequest) => Promise<Response>,
+  handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
   const gid = socketGroup === null ? null : groupOf(socketGroup);
   if (gid !== null) await checkDirectoryAccess(path, String(socketGroup), gid);
   await removeStaleSocket(path);
-  const server = await listen(path, handler);
-  if (gid !== null) {
-    await Deno.chown(path, null, gid);
-    await Deno.chmod(path, 0o660);
-  }
+  const abort = new AbortController();
+  const open = async (): Promise<Deno.HttpServer> => {
+    const opened = listen(path, abort.signal, handler);
+    if (gid !== null) {
+      await Deno.chown(path, null, gid);
+      await Deno.chmod(path, 0o660);
+    }
+    return opened;
+  };
+  let server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
+  let isShut = false;
+  // Deno's server ends when an accept fails, as when files run out. Unlike that of node:net, its socket is not inherited.
+  const serving = (async () => {
+    while (
+      await server.finished.then(
+        () => false,
+        () => !isShut && !abort.signal.aborted,
+      )
+    ) {
+      await pause(systemClock(), RELISTEN_MS, abort.signal);
+      await Deno.remove(path).catch(() => {});
+      if (!isShut && !abort.signal.aborted) {
+        server = await open().catch(() => server);
+      }
+    }
+  })();
   return {
-    shutdown: () => server.shutdown(),
+    async shutdown(): Promise<void> {
+      isShut = true;
+      await server.shutdown().catch(() => {});
+    },
     async close(): Promise<void> {
-      server.close();
+      // Deno throws if a server is aborted after shutdown().
+      if (!isShut) {
+        abort.abort();
+        await serving;
+      }
       await Deno.remove(path).catch(() => {});
     },
   };
 }
 
-async function listen(
+function listen(
   path: string,
-  handler: (request: RouteRequest) => Promise<Response>,
-): Promise<HttpListener> {
-  using short = openSocketPath(path);
+  signal: AbortSignal,
+  handler: (request: Request) => Promise<Response>,
+): Deno.HttpServer<Deno.UnixAddr> {
   const mask = Deno.umask(OWNER_ONLY_MASK);
-  const opening = HttpListener.open({
-    where: short.path,
-    handler: (request, { trust }) => {
-      trust();
-      return handler(request);
-    },
-    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_CONNECTIONS },
-    clock: systemClock(),
-  });
-  Deno.umask(mask);
-  return await opening.catch((error) => {
+  try {
+    using short = openSocketPath(path);
+    return Deno.serve(
+      { path: short.path, signal, onListen: () => {} },
+      (request) => handler(request),
+    );
+  } catch (error) {
     throw new Error(
-      `Can't listen at the socket ${path}: ${messageOf(error.cause)}`,
+      `Can't listen at the socket ${path}: ${messageOf(error)}`,
       { cause: error },
     );
-  });
+  } finally {
+    Deno.umask(mask);
+  }
 }
 
 /** Removes a stale socket left by a previous agent. */

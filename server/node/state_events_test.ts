@@ -226,7 +226,7 @@ const CASES: readonly Case[] = [
       }],
     }),
     want: [
-      "config: Version 1 of the configuration: jit, maximum_lag_on_failover, primary_conninfo, stall_timeout, synchronous_mode",
+      "config: Version 1 of the configuration: jit, kv_quota, maximum_lag_on_failover, primary_conninfo, stall_timeout, synchronous_mode",
     ],
   },
   {

@@ -60,7 +60,7 @@ export interface AuditEntry
 export interface AuditTrail extends AuditLog {
   /** The logged calls that were no writes of keys or entries, oldest first. */
   recent(): readonly AuditEntry[];
-  /** The same without dry runs and calls that had no token, with which anybody could push the real changes out. */
+  /** The same without dry runs, plain reads, and calls that had no token. */
   changes(): readonly AuditEntry[];
 }
 
@@ -81,6 +81,9 @@ const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
 const MAX_ANONYMOUS_PER_S = 10;
 /** How much of such a call's method and path is logged. */
 const MAX_ANONYMOUS_CHARS = 200;
+
+/** A read that is repeated, as when the page follows a log, is logged once in this time. */
+const REPEATED_READ_MS = 60_000;
 
 const LOG = logger("audit");
 
@@ -136,6 +139,7 @@ export function createAuditLog(
 ): AuditTrail {
   const [entries, changes] = [new RecentCalls(), new RecentCalls()];
   const limit = createLimit(nowMs);
+  let reads = { seen: new Set<string>(), untilMs: -Infinity };
   const isEnabled = (kind: AuditKind): boolean =>
     mode === "all" || (mode === "control" && kind !== "data");
   return {
@@ -146,6 +150,14 @@ export function createAuditLog(
       const isRefused = DENIED_OUTCOMES.has(entry.outcome);
       if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
       const { caller, from, call, outcome, tookMs, requestId = null } = entry;
+      if (entry.kind === "read" && !isRefused) {
+        if (nowMs() >= reads.untilMs) {
+          reads = { seen: new Set(), untilMs: nowMs() + REPEATED_READ_MS };
+        }
+        const read = `${caller} ${from} ${entry.route}`;
+        if (reads.seen.has(read)) return;
+        reads.seen.add(read);
+      }
       const isAnonymous = caller === "nobody";
       const notLogged = isAnonymous ? limit() : 0;
       if (notLogged === null) return;
@@ -163,7 +175,10 @@ export function createAuditLog(
           call.split(" ")[0]
         } ${entry.route} ${outcome} ${entry.isDryRun}`;
         entries.add(kind, kept);
-        if (!isAnonymous && !entry.isDryRun && entry.kind === "control") {
+        if (
+          !isAnonymous && !entry.isDryRun &&
+          (entry.kind === "control" || isRefused)
+        ) {
           changes.add(kind, kept);
         }
       }

@@ -143,7 +143,12 @@ export function configureLogging(options: LoggingOptions): Logging {
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel: level },
         // Only `[log] audit` decides on these. A caller with the right to operate can change the level.
-        { category: [ROOT_CATEGORY, "audit"], lowestLevel: "info" },
+        {
+          category: [ROOT_CATEGORY, "audit"],
+          sinks: ["lines"],
+          parentSinks: "override",
+          lowestLevel: "info",
+        },
         // LogTape's own messages, for example about a sink that threw.
         {
           category: ["logtape", "meta"],

@@ -184,6 +184,18 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     const other = otherThan(cluster, leader);
     okValue(await leader.client.put("a", "1"));
 
+    // A node that was late at the founding may have asked in this term already.
+    const asked = `asking for an election, no leader term=${before?.term}`;
+    await until(
+      async () =>
+        (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) =>
+          raft?.leader_id === leader.id
+        ) || null,
+      { what: "all follow" },
+    );
+    const logged = new Map(
+      cluster.up().map((node) => [node, node.output().length]),
+    );
     assertEquals(await leader.terminate(), 0);
 
     // Nobody had to find out that it is gone: its successor leads already.
@@ -192,9 +204,11 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     const leaders = views.map(({ raft }) => raft?.leader_id);
     assert(before && Math.max(...terms) > before.term, "the term is the old");
     // Who is named does not have to ask whether it may stand.
-    const asked = `asking for an election, no leader term=${before.term}`;
     for (const node of cluster.up()) {
-      assert(!node.output().includes(asked), `node ${node.id} was not named`);
+      assert(
+        !node.output().includes(asked, logged.get(node)),
+        `node ${node.id} was not named`,
+      );
     }
     assert(
       cluster.up().some(({ id }, at) => leaders[at] === id),

@@ -1,7 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { freePort } from "../../kits/base/ports.ts";
-import { present } from "../../../base/mod.ts";
+import { present, systemClock } from "../../../base/mod.ts";
 import {
   createHttpTransport,
   HandshakeRefusedError,
@@ -10,6 +9,9 @@ import {
   type ListedMember,
   signWith,
 } from "../../../raft/http/mod.ts";
+import { createPeerDialer } from "../../../server/peers/mod.ts";
+import { freePort } from "../../kits/base/ports.ts";
+import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   type NodeCluster,
@@ -22,7 +24,6 @@ import {
   okValue,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
-import { longTest } from "../../kits/long.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {
@@ -80,6 +81,13 @@ async function withImpostor(
       onUnknownPeer: () => {},
     },
     listen: { host: "127.0.0.1", port: freePort() },
+    wire: createPeerDialer({
+      clock: systemClock(),
+      tls: null,
+      isOptional: false,
+      onTlsFailure: () => {},
+      onListening: () => {},
+    }),
     onRefused: (_peer, reason) => refusals.push(reason),
   });
   await impostor.start({

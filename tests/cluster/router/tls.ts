@@ -95,7 +95,8 @@ export async function servesWithoutMajority(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const [last, other] = await cluster.standbys();
   assert(last && other);
-  await Promise.all([primary.kill(), other.kill()]);
+  await other.kill();
+  await primary.kill();
   const refusal = async (
     port: number,
     options: Record<string, unknown>,

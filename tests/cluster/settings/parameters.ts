@@ -96,7 +96,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
           403,
         ], [{ nosync: false }, 200]] as const
       ) {
-        const answer = await cluster.node(1).agent.client.fetch(
+        const answer = await cluster.node(1).agent.client.fetchAsStranger(
           "/v1/nodes/3/tags",
           {
             method: "PUT",
