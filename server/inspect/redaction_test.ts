@@ -13,6 +13,13 @@ Deno.test("redactServerLog() keeps a line up to its first statement or value", (
       ["LOG:  duration: 1 ms  statement: ", "select 1"],
       ["LOG:  execute <unnamed>: ", "select 1"],
       ['LOG:  parameter "a" changed to ', '"x"'],
+      [
+        "LOG:  ",
+        "AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'",
+      ],
+      ["LOG:  ", "the card number is 4111"],
+      ["LOG:  redo starts at 0/3000028", ""],
+      ['FATAL:  invalid value for parameter "a": ', '"x"'],
     ] as const
   ) {
     assertEquals(redactServerLog([kept + hidden]), [
