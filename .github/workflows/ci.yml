@@ -17,7 +17,7 @@ jobs:
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
     timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
         with:
           persist-credentials: false
       - run: .ci/run

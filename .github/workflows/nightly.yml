@@ -39,9 +39,9 @@ jobs:
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
     timeout-minutes: 300
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: .ci/install --long /opt/tools
       - run: PATH=$PATH:/opt/tools/bin npx -y deno@2.9.6 task ${{ matrix.task }}
