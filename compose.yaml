@@ -7,6 +7,7 @@ x-node: &node
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?put a line POSTGRES_PASSWORD=... into the file .env}
     PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
     PGRAFT_NODES: pg1,pg2,pg3
+    PGRAFT_RAFT_TLS_NAMES: db
   networks:
     default:
       aliases: [db]

@@ -2,11 +2,14 @@ import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import {
   listNames,
+  nullIfMissing,
   pathExists,
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
 import {
+  AUTO_TLS_DIRECTORY,
+  AUTO_TLS_FILES,
   type Environment,
   formatConfigFile,
   formatConfigProblem,
@@ -36,6 +39,7 @@ const SCRIPTS_DIR = "/docker-entrypoint-initdb.d";
 const SCRIPT_RUNNER = "/usr/local/bin/pgraft-init-scripts";
 /** Holds the pg_hba.conf of an adopted database. It also marks the adoption, which a restart must resume. */
 const ADOPTED_HBA_FILE = "adopted_hba.conf";
+const SSL_IS_ON = /^\s*ssl[\s=']+(?:on|true|yes|1)\b/im;
 /** Docker's default. */
 const SMALL_SHM_BYTES = 64 * 1024 * 1024;
 /** The variables whose values go into files, and the settings that name these files. */
@@ -72,7 +76,9 @@ export async function prepareContainer(
     "node.data_dir": layout.nodeDir,
     ...clusterSettings(env),
     "cluster.adopt": String(adoptedHba !== null),
+    "raft.auto_tls": "true",
     "api.listen": "0.0.0.0:8008",
+    "api.auto_tls": env["PGRAFT_RAFT_AUTO_TLS"] || "true",
     "postgresql.listen": `0.0.0.0:${env["PGPORT"] || 5432}`,
     "postgresql.data_dir": layout.dataDir,
     "postgresql.superuser": containerSuperuser(env),
@@ -91,8 +97,13 @@ export async function prepareContainer(
   if (adoptedHba !== null) {
     await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
   }
-  // Kubernetes' fsGroup opens the directory to the group, and PostgreSQL refuses that.
+  // Kubernetes' fsGroup opens all files to the group. PostgreSQL refuses that for its directory, and pgraft for keys.
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
+  for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
+    await nullIfMissing(
+      Deno.chmod(join(layout.nodeDir, AUTO_TLS_DIRECTORY, key), 0o600),
+    );
+  }
   return layout.nodeDir;
 }
 
@@ -142,9 +153,14 @@ async function findAdoptedHba(
     );
   }
   for (const name of ["postgresql.conf", "postgresql.auto.conf"]) {
-    if (!/^\s*hba_file\b/im.test(await readDatabaseFile(layout, name) ?? "")) {
-      continue;
+    const text = await readDatabaseFile(layout, name) ?? "";
+    if (SSL_IS_ON.test(text) && !env["PGRAFT_POSTGRESQL_AUTO_TLS"]) {
+      refuseContainer(
+        `${name} turns ssl on, and pgraft's certificate would replace the one that your clients trust; keep it, or allow that with "true"`,
+        'PGRAFT_POSTGRESQL_AUTO_TLS: "false"',
+      );
     }
+    if (!/^\s*hba_file\b/im.test(text)) continue;
     // The unused pg_hba.conf may admit more than that file.
     throw new CommandFailure(
       `${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`,

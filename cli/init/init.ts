@@ -2,6 +2,7 @@ import { dirname, join, resolve } from "node:path";
 import {
   CLUSTER_SETTINGS,
   DEFAULT_CONFIG_FILE,
+  HOSTS_TYPE,
   POSTGRESQL_SETTINGS,
   type SettingTexts,
 } from "../../server/config/mod.ts";
@@ -42,6 +43,10 @@ const OPTIONS = {
   allow: valueOption(NETWORKS_TYPE, {
     help:
       "The networks of clients and nodes, which may log in with TLS and a password; else all",
+  }),
+  domain: valueOption({ ...HOSTS_TYPE, placeholder: "DOMAINS" }, {
+    help:
+      "The domains of the nodes' names; the certificate authority signs for no others",
   }),
   yes: flagOption({ help: "Take the defaults without a question" }),
 };
@@ -102,11 +107,12 @@ async function init(
     return await initFirstNode(
       { directory, host, settings: chosen },
       splitNetworks(networks),
+      options.domain ?? [],
     );
   }
-  if (options.allow !== null) {
+  if (options.allow !== null || options.domain !== null) {
     throw new CommandFailure(
-      "A joining node takes the cluster's pg_hba rules: leave --allow out",
+      "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
       EXIT.usage,
     );
   }

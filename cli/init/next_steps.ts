@@ -27,7 +27,7 @@ function loginLines(
   );
   const ca = tlsCa.split("/").map(encodeURIComponent).join("/");
   const url =
-    `postgresql://${user}@${where}/${database}?sslmode=verify-ca&sslrootcert=${ca}`;
+    `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
   return [
     "",
     "Log in:",

@@ -31,13 +31,15 @@ spec:
           env:
             - name: PGRAFT_NODES
               value: pgraft-0.pgraft,pgraft-1.pgraft,pgraft-2.pgraft
+            - name: PGRAFT_RAFT_TLS_NAMES
+              value: pgraft-rw,pgraft-ro
           envFrom: [{ secretRef: { name: pgraft } }]
           resources: { requests: { cpu: 500m, memory: 1Gi } }
           livenessProbe:
-            httpGet: { path: /livez, port: 8008 }
+            httpGet: { path: /livez, port: 8008, scheme: HTTPS }
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: 8008 }
+            httpGet: { path: /readyz, port: 8008, scheme: HTTPS }
             periodSeconds: 2
           lifecycle: { preStop: { exec: { command: [pgraft-pre-stop] } } }
           securityContext:

@@ -1,6 +1,5 @@
 import { formatLsn, messageOf } from "../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../pg/instance/mod.ts";
-import { generateAuthority } from "../join/mod.ts";
 import { generateClusterSecret } from "../node/mod.ts";
 import type { TakeoverPlan } from "./messages.ts";
 import type { TakeoverDraft } from "./plan.ts";
@@ -26,18 +25,13 @@ async function writeFiles(
   { plan, nodes }: TakeoverDraft,
 ): Promise<void> {
   await say("Writing /etc/pgraft on each member");
-  const { certificate, key: caKey } = generateAuthority();
-  const secrets = {
-    secret: generateClusterSecret(),
-    caCertificates: certificate.toString(),
-    caKey,
-  };
+  const secret = generateClusterSecret();
   // The primary comes first, so that of two operators only one gets further.
   for (const { member, patroni, config } of nodes) {
     await ask(member, "prepare", {
       record: { plan, name: member.name, patroni },
       config,
-      ...secrets,
+      secret,
     });
   }
 }

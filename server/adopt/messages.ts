@@ -62,8 +62,6 @@ export const STEP_MESSAGES = {
       record: TAKEOVER_RECORD,
       config: IMPORTED,
       secret: v.string(),
-      caCertificates: v.string(),
-      caKey: v.string(),
     }),
     DONE,
   ],

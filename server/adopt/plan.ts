@@ -1,10 +1,9 @@
-import { join } from "node:path";
 import {
   formatHostPort,
   isUnspecified,
   parseHostPort,
 } from "../../base/mod.ts";
-import { NODE_SETTINGS, type SettingTexts } from "../config/mod.ts";
+import type { SettingTexts } from "../config/mod.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../import/mod.ts";
 import { INIT_FILES } from "../init/mod.ts";
 import type {
@@ -37,7 +36,7 @@ const FLAG_TAGS = ["nofailover", "noloadbalance", "nosync", "clonefrom"];
 const PRIORITY = { offset: 99, max: 1000 };
 /** These differ between members, or the safety of the steps rests on them. */
 const OWN_SETTINGS =
-  /^(node\.(id|name)|cluster\.(members|join|adopt|\w+_file)|raft\.tls_\w+|\w+\.advertise|postgresql\.(managed|data_dir|os_user|superuser))$/;
+  /^(node\.(id|name)|cluster\.(members|join|adopt|\w+_file)|raft\.(auto_tls|tls_(?!names)\w+)|\w+\.advertise|postgresql\.(managed|data_dir|os_user|superuser))$/;
 
 function hasOwnHba(given: SettingTexts): boolean {
   return Object.keys(given).some((name) => name.startsWith("postgresql.hba."));
@@ -109,7 +108,6 @@ function configOf(
   given: SettingTexts,
 ): Imported {
   const port = parseHostPort(given["raft.listen"] ?? "")?.port ?? RAFT_PORT;
-  const dataDir = given["node.data_dir"] ?? NODE_SETTINGS.dataDir.default ?? "";
   const isSameHba = hasOwnHba(given) ||
     JSON.stringify(one.hba) === JSON.stringify(primary.hba);
   return mergeImported(
@@ -128,10 +126,7 @@ function configOf(
           host: one.host.includes(":") ? "::" : "0.0.0.0",
           port,
         }),
-        "raft.tls_cert": join(dataDir, "node.crt"),
-        "raft.tls_key": besideConfig(INIT_FILES.nodeKey),
-        "raft.tls_ca": besideConfig(INIT_FILES.caCertificates),
-        "raft.tls_ca_key": besideConfig(INIT_FILES.caKey),
+        "raft.auto_tls": "true",
         ...given,
       },
       notes: [

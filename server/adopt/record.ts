@@ -14,7 +14,6 @@ import {
 } from "../config/mod.ts";
 import { formatImported } from "../import/mod.ts";
 import { INIT_FILES, prepareDataDirectory } from "../init/mod.ts";
-import { generateTlsKey } from "../join/mod.ts";
 import { nodeAccount } from "../node/mod.ts";
 import { createConfigFiles, makeConfigDirectory } from "../os_user/mod.ts";
 import { requireValidConfig, waitOnMember } from "./machine.ts";
@@ -33,9 +32,6 @@ const DECISION = "adoption_decision.json";
 const FILES = [
   INIT_FILES.config,
   INIT_FILES.secret,
-  INIT_FILES.caKey,
-  INIT_FILES.caCertificates,
-  INIT_FILES.nodeKey,
   DECISION,
   RECORD,
 ];
@@ -96,13 +92,6 @@ export async function writeTakeoverFiles(
   await createConfigFiles(DIRECTORY, [
     { name: RECORD, text: JSON.stringify(input.record), readers: "node" },
     { name: INIT_FILES.secret, text: `${input.secret}\n`, readers: "node" },
-    { name: INIT_FILES.caKey, text: input.caKey, readers: "node" },
-    { name: INIT_FILES.nodeKey, text: generateTlsKey(), readers: "node" },
-    {
-      name: INIT_FILES.caCertificates,
-      text: input.caCertificates,
-      readers: "everybody",
-    },
     // Parameters and pg_hba rules may hold passwords.
     {
       name: INIT_FILES.config,

@@ -13,7 +13,7 @@ import {
   mergeImported,
   type PatroniKeys,
 } from "../import/mod.ts";
-import { checkPortsAvailable } from "../node/mod.ts";
+import { checkPortsAvailable, withoutUnmadeTls } from "../node/mod.ts";
 import { refuseSyncRace, validatePostgresSettings } from "../postgres/mod.ts";
 import { continueAs, requireValidConfig } from "./machine.ts";
 import type { MemberSurvey, StepInput } from "./messages.ts";
@@ -198,7 +198,7 @@ export async function checkMember(
     (await findBinaries(postgresql.binDir)).version,
     cluster.synchronousMode,
   );
-  const faults = await validatePostgresSettings(config);
+  const faults = await validatePostgresSettings(await withoutUnmadeTls(config));
   if (faults.length > 0) {
     throw new Error(faults.map(({ message }) => message).join("; "));
   }

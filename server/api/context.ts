@@ -167,6 +167,10 @@ export interface NodeContext {
   secret(): string;
   /** The certificate authority; null if this node lacks its key. */
   authority(): Promise<LocalAuthority | null>;
+  /** What a join token says of this API's key; null without TLS. */
+  apiPin(): Promise<Uint8Array | null>;
+  /** The further names of this node's certificate, which a node that joins takes over. */
+  readonly tlsNames: readonly string[];
   /** Rotates the cluster secret. */
   changeSecret(end: CallDeadline): Promise<void>;
   /** Runs a function while joins are blocked, then rotates the secret. */

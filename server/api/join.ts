@@ -11,6 +11,7 @@ import {
   JOIN_TOKEN_LIFETIME_MS,
   joinTokenExpiryMs,
   joinTokenKey,
+  limitObjection,
   type LocalAuthority,
   newcomerObjection,
 } from "../join/mod.ts";
@@ -89,7 +90,8 @@ async function create(
   context: NodeContext,
   lifetimeMs: number,
 ): Promise<RouteResponse> {
-  const authority = await requireAuthority(context);
+  await requireAuthority(context);
+  const pin = present(await context.apiPin(), "the API's certificate");
   const secret = await readWithConsistency(context, false, context.secret);
   if (context.machine.secret() === "") {
     throw new Problem(
@@ -102,7 +104,7 @@ async function create(
     "the API's address",
   );
   const expiresAtMs = Date.now() + lifetimeMs;
-  const token = createJoinToken({ secret, authority, address, expiresAtMs });
+  const token = createJoinToken({ secret, pin, address, expiresAtMs });
   return respondWith(
     JOIN_TOKEN_RESPONSE,
     { token, expires_at_ms: expiresAtMs },
@@ -134,7 +136,7 @@ async function admit(
   await readWithConsistency(context, false, () => {});
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
   if (context.secret() !== secret) throw invalidToken();
-  refuseNewcomer(context, request);
+  refuseNewcomer(context, request, authority);
   requireReadyCluster(context);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(context, { tokenId, attempt }, end);
@@ -149,6 +151,7 @@ async function admit(
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,
+    tlsNames: [...context.tlsNames],
   };
   return respondWith(JOIN_RESPONSE, {
     message: encryptJoinMessage(key, admission),
@@ -158,12 +161,15 @@ async function admit(
 function refuseNewcomer(
   { id, raft, machine }: NodeContext,
   request: AdmissionRequest,
+  authority: LocalAuthority,
 ): void {
+  const address = parseHostPort(request.raftAddress);
   const others = raft.status().members;
-  const twin = others.find(({ address }) => address === request.raftAddress);
+  const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
     ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or run pgraft ctl nodes remove ${twin.id}`
-    : newcomerObjection(request, { id, table: machine.members(), others });
+    : newcomerObjection(request, { id, table: machine.members(), others }) ??
+      limitObjection(authority, address ? [address.host] : []);
   if (objection !== null) throw new Problem("conflict", objection);
 }
 

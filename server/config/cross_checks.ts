@@ -372,6 +372,23 @@ function checkPeerTls(values: ResolvedValues): ConfigProblem[] {
   )];
 }
 
+/** Without this, a port that should have TLS would silently have none. */
+function checkAutoTls(values: ResolvedValues): ConfigProblem[] {
+  return [API_SETTINGS, POSTGRESQL_SETTINGS].filter(({ autoTls, tlsCert }) =>
+    resolvedValueOf(values, autoTls) === true &&
+    resolvedValueOf(values, tlsCert) === null &&
+    resolvedValueOf(values, RAFT_SETTINGS.tlsCert) === null
+  ).map(({ autoTls }) =>
+    problem(
+      values,
+      autoTls,
+      `${
+        describeSetting(values, autoTls)
+      }, but [raft] has no certificate; set raft.auto_tls too`,
+    )
+  );
+}
+
 function checkServerTls(values: ResolvedValues): ConfigProblem[] {
   return checkTlsFiles(values, POSTGRESQL_SETTINGS);
 }
@@ -464,6 +481,7 @@ export function crossCheckSettings(all: ResolvedValues): ConfigProblem[] {
     checkBridge,
     checkPeerTls,
     checkServerTls,
+    checkAutoTls,
     checkFirstUser,
     checkDirectories,
   ].flatMap((check) => check(values));

@@ -1,6 +1,7 @@
 import {
   formatHostPort,
   type HostPort,
+  isLoopback,
   isUnspecified,
 } from "../../base/mod.ts";
 import {
@@ -22,6 +23,17 @@ import { ROUTER_SETTINGS } from "./router_settings.ts";
 
 const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;
+
+/** The directory in `data_dir` that holds the files of `auto_tls`. */
+export const AUTO_TLS_DIRECTORY = "tls";
+/** The files in it, by their settings. */
+export const AUTO_TLS_FILES = {
+  tlsCert: "node.crt",
+  tlsKey: "node.key",
+  tlsCa: "ca.crt",
+  tlsCaKey: "ca.key",
+} as const;
+const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 
 function derive(
   context: ResolveContext,
@@ -87,6 +99,56 @@ function routerAddress(
   return { text, from: "postgresql.listen" };
 }
 
+function isUnset(
+  { values }: ResolveContext,
+  row: SettingDefinition<unknown>,
+): boolean {
+  return values.get(row)?.origin.kind === "default";
+}
+
+function wantsAutoTls(
+  context: ResolveContext,
+  { autoTls, tlsCert }: Pick<typeof RAFT_SETTINGS, "autoTls" | "tlsCert">,
+): boolean {
+  return resolvedValueOf(context.values, autoTls) === true &&
+    isUnset(context, tlsCert);
+}
+
+function resolveTls(context: ResolveContext, hasOwnSsl: boolean): void {
+  const { values } = context;
+  const host = resolvedValueOf(values, RAFT_SETTINGS.advertise)?.host;
+  const isReached = host !== undefined && !isLoopback(host);
+  derive(context, RAFT_SETTINGS.autoTls, {
+    text: String(isReached),
+    from: "raft.advertise",
+  });
+  if (wantsAutoTls(context, RAFT_SETTINGS)) {
+    for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
+      if (!isUnset(context, RAFT_SETTINGS[name])) continue;
+      const file = `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`;
+      derive(context, RAFT_SETTINGS[name], inDataDir(context, file));
+    }
+  }
+  const isOn = !hasOwnSsl &&
+    resolvedValueOf(values, RAFT_SETTINGS.autoTls) === true &&
+    resolvedValueOf(values, RAFT_SETTINGS.tlsCert) !== null;
+  derive(context, POSTGRESQL_SETTINGS.autoTls, {
+    text: String(isOn),
+    from: "raft.auto_tls",
+  });
+  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    if (!wantsAutoTls(context, section)) continue;
+    for (const name of SHARED_TLS) {
+      if (!isUnset(context, section[name])) continue;
+      const text = resolvedValueOf(values, RAFT_SETTINGS[name]) ?? "";
+      derive(context, section[name], {
+        text,
+        from: settingOf(RAFT_SETTINGS[name]).name,
+      });
+    }
+  }
+}
+
 /**
  * Resolves the path of the API socket, which defaults to the data directory.
  *
@@ -100,8 +162,12 @@ export function resolveApiSocket(context: ResolveContext): void {
  * Resolves the settings whose defaults depend on other settings.
  *
  * @param context The context; values and errors are added to it.
+ * @param hasOwnSsl Whether the operator sets PostgreSQL's parameter `ssl`.
  */
-export function resolveDerivedValues(context: ResolveContext): void {
+export function resolveDerivedValues(
+  context: ResolveContext,
+  hasOwnSsl: boolean,
+): void {
   derive(context, NODE_SETTINGS.name, nameOfNode(context));
   derive(
     context,
@@ -130,4 +196,5 @@ export function resolveDerivedValues(context: ResolveContext): void {
     ROUTER_SETTINGS.readOnly,
     routerAddress(context, READ_ONLY_PORT),
   );
+  resolveTls(context, hasOwnSsl);
 }

@@ -181,7 +181,10 @@ export async function loadConfiguration(
     context,
     (setting) => absent.has(setting) ? "" : setting.row.default,
   );
-  resolveDerivedValues(context);
+  resolveDerivedValues(
+    context,
+    given.free.get("postgresql.parameters")?.has("ssl") ?? false,
+  );
   const errors = [...context.errors, ...crossCheckSettings(context.values)];
   const sources = sourcesOf(given, context.values);
   const warnings = [

@@ -75,6 +75,7 @@ export { ROUTER_SETTINGS } from "./router_settings.ts";
 export * from "./settings.ts";
 export {
   BOOLEAN_TYPE,
+  HOSTS_TYPE,
   type InitialMember,
   type SettingType,
 } from "./value_types.ts";
@@ -87,3 +88,4 @@ export {
 } from "./ini.ts";
 export * from "./write_config.ts";
 export { BACKUP_SETTINGS } from "./backup_settings.ts";
+export { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "./derive.ts";

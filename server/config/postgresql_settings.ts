@@ -111,6 +111,13 @@ export const POSTGRESQL_SETTINGS = {
     help: "The database role that pgraft connects as",
     aliases: ["postgresql.user", "postgresql_user", "database_user", "db_user"],
   }),
+  autoTls: defineSetting({
+    key: "auto_tls",
+    type: BOOLEAN_TYPE,
+    derived: "raft.auto_tls; false if the parameter ssl is set",
+    help:
+      "Whether PostgreSQL, without tls_cert, uses the certificate of [raft]",
+  }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "no TLS"),

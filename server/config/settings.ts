@@ -15,6 +15,7 @@ import {
   byteSizeType,
   durationType,
   enumSettingType,
+  HOSTS_TYPE,
   integerType,
   MEMBER_ID_RANGE,
   MEMBERS_TYPE,
@@ -239,6 +240,13 @@ export const RAFT_SETTINGS = {
       "pgraft.max_request_bytes",
     ],
   }),
+  autoTls: defineSetting({
+    key: "auto_tls",
+    type: BOOLEAN_TYPE,
+    derived: "true unless raft.advertise is on loopback",
+    help:
+      "Whether a node without tls_cert makes its own, with an authority that follows from the cluster's secret",
+  }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "no TLS"),
@@ -269,6 +277,13 @@ export const RAFT_SETTINGS = {
     leadsToSecret: true,
     help:
       "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
+  }),
+  tlsNames: defineSetting({
+    key: "tls_names",
+    type: HOSTS_TYPE,
+    default: "",
+    help:
+      "Further names and addresses for the certificate that the node issues, such as one that clients use for all nodes",
   }),
   tlsOptional: defineSetting({
     key: "tls_optional",
@@ -341,6 +356,13 @@ export const API_SETTINGS = {
     help: "Whether /metrics is for callers with a token only",
   }),
   ...COMPATIBILITY_SETTINGS,
+  autoTls: defineSetting({
+    key: "auto_tls",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether the HTTP interface, without tls_cert, uses the certificate of [raft]",
+  }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "plain HTTP"),

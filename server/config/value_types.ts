@@ -8,6 +8,7 @@ import {
   parsedInRange,
   parseDurationMs,
   parsedValue,
+  parseHost,
   parseHostPort,
   type ValueRange,
   type ValueType,
@@ -211,6 +212,18 @@ export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = {
     return parsedValue(areValid ? names : null);
   },
   format: (names) => names.join(", "),
+};
+
+/** Host names and IP addresses. */
+export const HOSTS_TYPE: SettingType<readonly string[]> = {
+  placeholder: "HOSTS",
+  allowed: "a list like db.example.com, 10.0.0.100",
+  parse: (text) => {
+    const items = listItems(text);
+    const hosts = items.flatMap((item) => parseHost(item) ?? []);
+    return parsedValue(hosts.length === items.length ? hosts : null);
+  },
+  format: (hosts) => hosts.join(", "),
 };
 
 /** Peers of a running cluster. The `id@` prefix is optional. */

@@ -1,9 +1,9 @@
 import { type TlsErrorCode, tlsErrorCodeOf } from "../../base/mod.ts";
 
 const UNTRUSTED =
-  "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two";
+  "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two, or with auto_tls the secret";
 const REFUSED =
-  "it does not accept this node's certificate; compare tls_ca of the two";
+  "it does not accept this node's certificate; compare tls_ca of the two, or with auto_tls the secret";
 
 const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
   unknown_issuer: UNTRUSTED,

@@ -1,5 +1,11 @@
 import { join } from "node:path";
-import { formatHostPort, messageOf, writePrivateFile } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  ipBytes,
+  messageOf,
+  present,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import {
   formatConfigFile,
   formatConfigProblem,
@@ -11,18 +17,20 @@ import {
 } from "../config/mod.ts";
 import {
   type Admission,
+  authorityKeyOf,
   createJoinToken,
   generateAuthority,
   generateTlsKey,
   JOIN_TOKEN_LIFETIME_MS,
   parseJoinToken,
+  readApiPin,
   redeemJoinToken,
-  renewOwnCertificate,
 } from "../join/mod.ts";
 import {
   checkHost,
   dropRootPrivileges,
   generateClusterSecret,
+  makeOwnCertificate,
   nodeAccount,
   type ValidConfig,
 } from "../node/mod.ts";
@@ -77,7 +85,7 @@ export async function prepareDataDirectory(
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
   const { bootstrapFile } = config.cluster;
   if (bootstrapFile !== null) await writePrivateFile(bootstrapFile, "");
-  await renewOwnCertificate(config);
+  await makeOwnCertificate(config);
   return valid(await checkHost(loaded, { withSecrets: false })).config;
 }
 
@@ -101,11 +109,11 @@ async function writeNode(
       text: secrets.caCertificates,
       readers: "everybody",
     },
-    // Last, because a service may start once it exists.
+    // Last, because a service may start once it exists. Its pg_hba rules and parameters may hold passwords.
     {
       name: INIT_FILES.config,
       text: formatConfigFile(settings),
-      readers: "everybody",
+      readers: "node",
     },
   ];
   const account = Deno.uid() === 0 ? nodeAccount(postgresql.osUser) : null;
@@ -127,31 +135,63 @@ async function writeNode(
   }
 }
 
+/** The networks and domains that the authority may sign for: those that the operator names, and this node's own. */
+function authorityLimits(
+  { raft, api, postgresql }: NodeConfig,
+  networks: readonly string[],
+  domains: readonly string[],
+): string[] {
+  const advertised = [raft, postgresql, api].map(({ advertise }) =>
+    advertise.host
+  );
+  const own = [...advertised, ...raft.tlsNames, "localhost"];
+  const hasNetworks = !networks.includes("all");
+  // If the nodes go by names, those of later nodes are unknown without a domain.
+  const hasDomains = domains.length > 0 ||
+    (hasNetworks && ipBytes(raft.advertise.host) !== null);
+  return [
+    ...new Set([
+      ...hasNetworks ? [...networks, "127.0.0.0/8"] : [],
+      ...domains,
+      ...own.filter((host) => ipBytes(host) ? hasNetworks : hasDomains),
+    ]),
+  ];
+}
+
 /**
  * Writes the files of a new cluster's first node. Root is the node's user afterwards.
  *
  * @param choices The node.
  * @param networks The addresses that may log in, as pg_hba.conf writes them.
+ * @param domains The domains of the names in certificates.
  */
 export async function initFirstNode(
   choices: NodeChoices,
   networks: readonly string[],
+  domains: readonly string[],
 ): Promise<InitializedNode> {
   const settings = firstNodeSettings(choices, networks);
   const config = await checkNewNode(settings);
   await makeConfigDirectory(choices.directory);
-  const authority = generateAuthority();
   const secret = generateClusterSecret();
+  const authority = generateAuthority(
+    authorityKeyOf(secret),
+    authorityLimits(config, networks, domains),
+  );
   const node = await writeNode(choices.directory, config, settings, {
     secret,
     caCertificates: authority.certificate.toString(),
     caKey: authority.key,
   });
   const address = config.api.advertise;
+  const pin = present(
+    await readApiPin(config),
+    "a certificate in tls_cert of [api]",
+  );
   const expiresAtMs = Date.now() + JOIN_TOKEN_LIFETIME_MS;
   const tokens = Array.from(
     { length: FIRST_TOKENS },
-    () => createJoinToken({ secret, authority, address, expiresAtMs }),
+    () => createJoinToken({ secret, pin, address, expiresAtMs }),
   );
   return { ...node, tokens };
 }
@@ -174,6 +214,7 @@ export async function initJoiningNode(
     nodeId: 1,
     clusterName: "unknown",
     superuser: "unknown",
+    tlsNames: [],
     peers: [formatHostPort(token.address)],
   }));
   await makeConfigDirectory(choices.directory);

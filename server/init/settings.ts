@@ -68,6 +68,7 @@ function merge(
       host: isLoopback(host) ? host : everywhere,
       port,
     });
+    if (section === "api" && "api.tls_cert" in settings) continue;
     fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
     fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
     fixed[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
@@ -124,10 +125,16 @@ export function firstNodeSettings(
 /** The settings of a node that joins. */
 export function joiningNodeSettings(
   choices: NodeChoices,
-  cluster: Pick<Admission, "nodeId" | "clusterName" | "peers" | "superuser">,
+  cluster: Pick<
+    Admission,
+    "nodeId" | "clusterName" | "peers" | "superuser" | "tlsNames"
+  >,
 ): SettingTexts {
-  const database = { "postgresql.superuser": cluster.superuser };
-  return merge(choices, hasPostgres(choices) ? database : {}, {
+  const { superuser, tlsNames } = cluster;
+  return merge(choices, {
+    ...hasPostgres(choices) && { "postgresql.superuser": superuser },
+    ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
+  }, {
     "node.id": String(cluster.nodeId),
     "cluster.name": cluster.clusterName,
     "cluster.join": cluster.peers.join(", "),

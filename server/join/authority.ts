@@ -1,17 +1,23 @@
 import { Buffer } from "node:buffer";
 import {
+  createECDH,
   createHash,
   createPrivateKey,
   createPublicKey,
-  ECDH,
   generateKeyPairSync,
-  type KeyObject,
   randomBytes,
+  scryptSync,
   sign,
   X509Certificate,
 } from "node:crypto";
-import { ipBytes } from "../../base/mod.ts";
-import { der, DER_TAG as TAG, derElement, derTime } from "./der.ts";
+import { ipBytes, present } from "../../base/mod.ts";
+import {
+  der,
+  DER_TAG as TAG,
+  derContent,
+  derElements,
+  derTime,
+} from "./der.ts";
 
 /** The cluster's certificate authority. */
 export interface ClusterAuthority {
@@ -32,6 +38,7 @@ export interface CertifiedNode {
 /** The curve of all keys: P-256, which every TLS library takes. */
 export const KEY_CURVE = "prime256v1";
 const POINT_BYTES = 65;
+const SCALAR_BYTES = 32;
 const SERIAL_BYTES = 16;
 const SUBJECT_POSITION = 5;
 const LIFETIME_MS = 3650 * 86_400_000;
@@ -39,6 +46,8 @@ const LIFETIME_MS = 3650 * 86_400_000;
 const VALID_FROM = new Date(0);
 /** RFC 5280's date for "does not expire". */
 const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
+/** The end of a secret that has replaced the founders': the private key of the authority. */
+const CARRIED_KEY = /\.ca\.([0-9a-f]{64})$/;
 
 /** Object identifiers, encoded. */
 const OID = {
@@ -48,6 +57,7 @@ const OID = {
   keyUsage: "551d0f",
   subjectAltName: "551d11",
   basicConstraints: "551d13",
+  nameConstraints: "551d1e",
   authorityKeyId: "551d23",
   extendedKeyUsage: "551d25",
   serverAuth: "2b06010505070301",
@@ -57,6 +67,7 @@ const OID = {
 const TRUE = der(TAG.boolean, Uint8Array.of(0xff));
 const SIGNS_CERTIFICATES = der(TAG.bits, Uint8Array.of(1, 0x06));
 const SIGNS_DATA = der(TAG.bits, Uint8Array.of(7, 0x80));
+const NO_FURTHER_AUTHORITY = der(TAG.integer, Uint8Array.of(0));
 const VERSION_3 = der(TAG.version, der(TAG.integer, Uint8Array.of(2)));
 
 function sequence(...parts: Uint8Array[]): Buffer {
@@ -68,7 +79,7 @@ function oid(name: keyof typeof OID): Buffer {
 }
 
 function extension(name: keyof typeof OID, value: Buffer): Buffer {
-  const isCritical = name === "basicConstraints" || name === "keyUsage";
+  const isCritical = name.endsWith("Constraints") || name === "keyUsage";
   return sequence(
     oid(name),
     ...isCritical ? [TRUE] : [],
@@ -129,17 +140,119 @@ export function generateTlsKey(): string {
   return privateKey.export({ type: "pkcs8", format: "pem" }).toString();
 }
 
-/** Generates a certificate authority with a name of its own. */
-export function generateAuthority(): ClusterAuthority {
-  const key = generateTlsKey();
-  const id = keyIdOf(key);
-  const self = { name: commonName(`pgraft CA ${id.toString("hex")}`), key };
+function nameOfAuthority(key: string): string {
+  return `pgraft CA ${keyIdOf(key).toString("hex")}`;
+}
+
+/** Encodes a domain, an IP address, or a network such as `10.0.0.0/24`. */
+function subtree(limit: string): Buffer {
+  const [host = "", length] = limit.split("/");
+  const ip = ipBytes(host);
+  if (!ip) return sequence(der(TAG.dnsName, Buffer.from(host)));
+  const bits = Number(length ?? 8 * ip.length);
+  const mask = ip.map((_, at) =>
+    0xff00 >> Math.min(Math.max(bits - 8 * at, 0), 8)
+  );
+  return sequence(der(TAG.ipAddress, masked(ip, mask), mask));
+}
+
+function masked(ip: Uint8Array, mask: Uint8Array): Uint8Array {
+  return ip.map((byte, at) => byte & (mask[at] ?? 0));
+}
+
+/**
+ * Makes a certificate authority. All that have the same key accept each other's certificates.
+ *
+ * @param key Its private key, PEM.
+ * @param limits The domains and networks that it may sign for. Without a domain it may sign for any name, and without
+ * a network for any address.
+ */
+export function generateAuthority(
+  key: string = generateTlsKey(),
+  limits: readonly string[] = [],
+): ClusterAuthority {
+  const self = { name: commonName(nameOfAuthority(key)), key };
+  const permitted = sequence(der(TAG.permitted, ...limits.map(subtree)));
   const certificate = certify(self, self, NO_EXPIRY, [
-    extension("basicConstraints", sequence(TRUE)),
+    extension("basicConstraints", sequence(TRUE, NO_FURTHER_AUTHORITY)),
     extension("keyUsage", SIGNS_CERTIFICATES),
-    extension("subjectKeyId", der(TAG.octets, id)),
+    extension("subjectKeyId", der(TAG.octets, keyIdOf(key))),
+    ...limits.length === 0 ? [] : [extension("nameConstraints", permitted)],
   ]);
   return { certificate, key };
+}
+
+/** Returns the authority's key that follows from a cluster's secret, as PEM. */
+export function authorityKeyOf(secret: string): string {
+  const carried = CARRIED_KEY.exec(secret)?.[1];
+  // Anybody who sees a certificate can test guesses of the secret, so each guess must be slow.
+  const scalar = carried === undefined
+    ? scryptSync(secret, "pgraft authority", SCALAR_BYTES)
+    : Buffer.from(carried, "hex");
+  const curve = createECDH(KEY_CURVE);
+  curve.setPrivateKey(scalar);
+  const point = curve.getPublicKey();
+  const x = point.toString("base64url", 1, 1 + SCALAR_BYTES);
+  const y = point.toString("base64url", 1 + SCALAR_BYTES);
+  const d = scalar.toString("base64url");
+  return createPrivateKey({
+    format: "jwk",
+    key: { kty: "EC", crv: "P-256", x, y, d },
+  }).export({ type: "pkcs8", format: "pem" }).toString();
+}
+
+/** Extends a new secret, so that the present authority follows from it. That of an operator cannot. */
+export function secretWithAuthority(
+  secret: string,
+  { certificate, key }: ClusterAuthority,
+): string {
+  if (certificate.subject !== `CN=${nameOfAuthority(key)}`) return secret;
+  const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
+  return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
+}
+
+function fieldsOf({ raw }: X509Certificate): Buffer[] {
+  return derElements(derElements(raw)[0]);
+}
+
+/** Returns the encoded domains and networks that an authority is limited to. */
+function limitsOf(certificate: X509Certificate): Buffer[] {
+  const [extensions] = derElements(
+    fieldsOf(certificate).find(([tag]) => tag === TAG.extensions),
+  );
+  const found = derElements(extensions).map(derElements).find(([id]) =>
+    id?.equals(oid("nameConstraints"))
+  );
+  const [constraints] = derElements(found?.at(-1));
+  const permitted = derElements(constraints).find(([tag]) =>
+    tag === TAG.permitted
+  );
+  return derElements(permitted).flatMap((one) => derElements(one).slice(0, 1));
+}
+
+function isWithin(host: string, limit: Buffer): boolean {
+  const ip = ipBytes(host);
+  if (!ip) {
+    return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
+  }
+  return limit.length === 2 * ip.length &&
+    limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
+}
+
+/** Describes a host that an authority may not sign for; null if there is none. */
+export function limitObjection(
+  { certificate }: ClusterAuthority,
+  hosts: readonly string[],
+): string | null {
+  const all = limitsOf(certificate);
+  const outside = hosts.find((host) => {
+    const kind = ipBytes(host) ? TAG.ipAddress : TAG.dnsName;
+    const limits = all.filter(([tag]) => tag === kind).map(derContent);
+    return limits.length > 0 && !limits.some((one) => isWithin(host, one));
+  });
+  if (outside === undefined) return null;
+  return `The cluster's certificate authority may not sign for ${outside}: ` +
+    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/init.md';
 }
 
 /** Issues a certificate that a node can show as a server and as a client. */
@@ -149,9 +262,9 @@ export function issueNodeCertificate(
   nowMs: number,
 ): X509Certificate {
   const issuer = {
-    name: derElement(
-      derElement(authority.certificate.raw, 0),
-      SUBJECT_POSITION,
+    name: present(
+      fieldsOf(authority.certificate)[SUBJECT_POSITION],
+      "a subject",
     ),
     key: authority.key,
   };
@@ -187,40 +300,4 @@ export function isCertificateCurrent(
         ? certificate.checkIP(host)
         : certificate.checkHost(host, { subject: "never" })
     );
-}
-
-/** Returns the authority's public key in its shortest form, 33 bytes. */
-export function authorityPin({ key }: ClusterAuthority): Uint8Array {
-  return Buffer.from(
-    ECDH.convertKey(
-      pointOf(key),
-      KEY_CURVE,
-      undefined,
-      undefined,
-      "compressed",
-    ),
-  );
-}
-
-function pinnedKey(pin: Uint8Array): KeyObject {
-  const point = Buffer.from(ECDH.convertKey(pin, KEY_CURVE));
-  const middle = Math.ceil(POINT_BYTES / 2);
-  const x = point.toString("base64url", 1, middle);
-  const y = point.toString("base64url", middle);
-  return createPublicKey({
-    format: "jwk",
-    key: { kty: "EC", crv: "P-256", x, y },
-  });
-}
-
-/** Whether the pinned authority has signed a certificate, given as DER. */
-export function isSignedByPin(
-  certificate: Uint8Array,
-  pin: Uint8Array,
-): boolean {
-  try {
-    return new X509Certificate(certificate).verify(pinnedKey(pin));
-  } catch {
-    return false;
-  }
 }

@@ -13,11 +13,11 @@ import {
   type AdmissionRequest,
   JOIN_RESPONSE,
 } from "../schemas/mod.ts";
-import { isSignedByPin } from "./authority.ts";
 import {
   decryptJoinMessage,
   encryptJoinMessage,
   type JoinToken,
+  pinOf,
 } from "./token.ts";
 
 /** The first node may still be starting. */
@@ -46,6 +46,14 @@ function parseResponse(text: string): CallOutcome {
   }
 }
 
+function hasPin(certificate: Uint8Array, pin: Uint8Array): boolean {
+  try {
+    return pinOf(certificate).equals(pin);
+  } catch {
+    return false;
+  }
+}
+
 /** `fetch` cannot do this: it hides the certificate, and trusts the system's authorities too. */
 async function callPinned(
   { id, address, pin }: JoinToken,
@@ -55,11 +63,11 @@ async function callPinned(
   const { promise, resolve } = Promise.withResolvers<CallOutcome>();
   const retry = (why: string): void => resolve({ kind: "retry", why });
   const socket = tls.connect({ ...address, rejectUnauthorized: false }, () => {
-    if (!isSignedByPin(socket.getPeerCertificate().raw, pin)) {
+    if (!hasPin(socket.getPeerCertificate().raw, pin)) {
       return resolve({
         kind: "refused",
         why:
-          `${where} has no certificate of the token's cluster, so nothing was sent: check the address, and who is in between`,
+          `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
       });
     }
     socket.write(

@@ -16,6 +16,7 @@ export const DER_TAG = {
   dnsName: 0x82,
   ipAddress: 0x87,
   version: 0xa0,
+  permitted: 0xa0,
   extensions: 0xa3,
 } as const;
 
@@ -47,11 +48,19 @@ function boundsOf(value: Buffer): { start: number; end: number } {
   return { start: 2 + digits, end: 2 + digits + value.readUIntBE(2, digits) };
 }
 
-/** Returns the encoded element at a position of a valid sequence. */
-export function derElement(sequence: Buffer, position: number): Buffer {
-  let rest = sequence.subarray(boundsOf(sequence).start);
-  for (let at = 0; at < position; at++) {
-    rest = rest.subarray(boundsOf(rest).end);
+/** Returns what a valid value holds, without its tag and length. */
+export function derContent(value: Buffer): Buffer {
+  const { start, end } = boundsOf(value);
+  return value.subarray(start, end);
+}
+
+/** Returns the encoded elements of a valid sequence; none if it is absent. */
+export function derElements(sequence: Buffer | undefined): Buffer[] {
+  const elements: Buffer[] = [];
+  for (let rest = sequence && derContent(sequence); rest?.length;) {
+    const { end } = boundsOf(rest);
+    elements.push(rest.subarray(0, end));
+    rest = rest.subarray(end);
   }
-  return rest.subarray(0, boundsOf(rest).end);
+  return elements;
 }

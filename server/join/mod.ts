@@ -4,11 +4,14 @@
  * @module
  */
 export {
+  authorityKeyOf,
   type CertifiedNode,
   type ClusterAuthority,
   generateAuthority,
   generateTlsKey,
   issueNodeCertificate,
+  limitObjection,
+  secretWithAuthority,
 } from "./authority.ts";
 export * from "./client.ts";
 export {

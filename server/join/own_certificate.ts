@@ -11,7 +11,9 @@ import {
   isCertificateCurrent,
   issueNodeCertificate,
   KEY_CURVE,
+  limitObjection,
 } from "./authority.ts";
+import { pinOf } from "./token.ts";
 
 /** The authority that a node issues with. */
 export interface LocalAuthority extends ClusterAuthority {
@@ -45,12 +47,16 @@ export async function dueCertificate(
   const { raft, api, postgresql } = config;
   const authority = await readAuthority(config);
   if (!authority || raft.tlsCert === null || raft.tlsKey === null) return null;
-  const advertised = [raft, api, postgresql].map(({ advertise }) =>
-    advertise.host
-  );
+  // The API may have the operator's certificate, for a name that the authority may not sign for.
+  const isApiApart = api.tlsCert !== null && api.tlsCert !== raft.tlsCert;
+  const advertised = [raft, postgresql, ...isApiApart ? [] : [api]].map((
+    { advertise },
+  ) => advertise.host);
   const node = {
     name: config.node.name,
-    hosts: [...new Set([...advertised, "localhost", "127.0.0.1"])],
+    hosts: [
+      ...new Set([...advertised, ...raft.tlsNames, "localhost", "127.0.0.1"]),
+    ],
     key: await readSecretFile(raft.tlsKey),
   };
   const [own] = parseCertificates(
@@ -59,6 +65,8 @@ export async function dueCertificate(
   if (own && isCertificateCurrent(own, authority, node, Date.now())) {
     return null;
   }
+  const objection = limitObjection(authority, node.hosts);
+  if (objection !== null) throw new Error(objection);
   return issueNodeCertificate(authority, node, Date.now()).toString();
 }
 
@@ -67,4 +75,13 @@ export async function renewOwnCertificate(config: NodeConfig): Promise<void> {
   const due = await dueCertificate(config);
   if (due === null) return;
   await writePrivateFile(present(config.raft.tlsCert, "tls_cert"), due);
+}
+
+/** Reads the pin by which a new node knows this node's API; null if that has no certificate. */
+export async function readApiPin(
+  { api }: NodeConfig,
+): Promise<Uint8Array | null> {
+  if (api.tlsCert === null) return null;
+  const [own] = parseCertificates(await Deno.readTextFile(api.tlsCert));
+  return own ? pinOf(own.raw) : null;
 }

@@ -2,8 +2,10 @@ import { Buffer } from "node:buffer";
 import {
   createCipheriv,
   createDecipheriv,
+  createHash,
   createHmac,
   randomBytes,
+  X509Certificate,
 } from "node:crypto";
 import {
   formatHostPort,
@@ -11,7 +13,6 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/http/mod.ts";
-import { authorityPin, type ClusterAuthority } from "./authority.ts";
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
 export interface JoinToken {
@@ -19,7 +20,7 @@ export interface JoinToken {
   readonly id: string;
   /** Encrypts the request and the response. It is never sent. */
   readonly key: Uint8Array;
-  /** The public key of the cluster's authority. */
+  /** The digest of the key that the member's API shows, whoever has certified it. */
   readonly pin: Uint8Array;
   /** The API of a member. */
   readonly address: HostPort;
@@ -34,7 +35,7 @@ const KEY_BYTES = 16;
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const CIPHER = "aes-128-gcm";
-const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{84})@(\S+)$/;
+const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{83})@(\S+)$/;
 
 /** Derives the key of a token. It depends on the ID, so nobody can change the expiry. */
 export function joinTokenKey(secret: string, id: string): Uint8Array {
@@ -47,17 +48,25 @@ export function joinTokenExpiryMs(id: string): number {
   return Buffer.from(id, "hex").readUIntBE(0, EXPIRY_BYTES);
 }
 
+/** Computes the pin of a certificate, given as DER. */
+export function pinOf(certificate: Uint8Array): Buffer {
+  const { publicKey } = new X509Certificate(certificate);
+  return createHash("sha256").update(
+    publicKey.export({ type: "spki", format: "der" }),
+  ).digest();
+}
+
 /** Creates the text of a token. */
-export function createJoinToken({ secret, authority, address, expiresAtMs }: {
+export function createJoinToken({ secret, pin, address, expiresAtMs }: {
   readonly secret: string;
-  readonly authority: ClusterAuthority;
+  readonly pin: Uint8Array;
   readonly address: HostPort;
   readonly expiresAtMs: number;
 }): string {
   const id = randomBytes(ID_BYTES);
   id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
   const key = joinTokenKey(secret, id.toString("hex"));
-  const bytes = Buffer.concat([id, key, authorityPin(authority)]);
+  const bytes = Buffer.concat([id, key, pin]);
   return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${
     formatHostPort(address)
   }`;
@@ -90,7 +99,7 @@ export function parseJoinToken(text: string): JoinToken {
   };
 }
 
-/** Encrypts and authenticates a message. TLS is not enough, because a removed machine has the authority's key. */
+/** Encrypts and authenticates a message. TLS does not show that the other end knows the token. */
 export function encryptJoinMessage(key: Uint8Array, message: object): string {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv(CIPHER, key, nonce);

@@ -1,3 +1,4 @@
+import type { X509Certificate } from "node:crypto";
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { issueNodeCertificate } from "./authority.ts";
@@ -11,16 +12,26 @@ import {
   joinTokenExpiryMs,
   joinTokenKey,
   parseJoinToken,
+  pinOf,
   redeemJoinToken,
 } from "./mod.ts";
 
 const authority = generateAuthority();
+const memberKey = generateTlsKey();
+
+function certificateOf(key: string): X509Certificate {
+  return issueNodeCertificate(authority, {
+    name: "n",
+    hosts: ["127.0.0.1"],
+    key,
+  }, Date.now());
+}
 
 function tokenFor(host: string, port: number): JoinToken {
   return parseJoinToken(
     createJoinToken({
       secret: "secret",
-      authority,
+      pin: pinOf(certificateOf(memberKey).raw),
       address: { host, port },
       expiresAtMs: 1234,
     }),
@@ -28,7 +39,7 @@ function tokenFor(host: string, port: number): JoinToken {
 }
 
 Deno.test("a join token of another protocol is refused before it is used", () => {
-  const rest = `${"A".repeat(84)}@a:8008`;
+  const rest = `${"A".repeat(83)}@a:8008`;
   assertThrows(
     () => parseJoinToken(`pgraft_join_${rest}`),
     Error,
@@ -59,23 +70,24 @@ Deno.test("a join message opens only unchanged, with the secret and the expiry o
 });
 
 for (
-  const [who, signer, requests, error] of [
-    ["a stranger gets no request", generateAuthority(), 0, "nothing was sent"],
+  const [who, key, requests, error] of [
     [
-      "a holder of the authority's key cannot pose as a member",
-      authority,
+      "a holder of the authority's key gets no request",
+      generateTlsKey(),
+      0,
+      "nothing was sent",
+    ],
+    [
+      "a holder of the member's key cannot pose as it",
+      memberKey,
       1,
       "without knowing the token",
     ],
   ] as const
 ) {
   Deno.test(`between a new node and its cluster, ${who}`, async () => {
-    const [hostname, port, key] = ["127.0.0.1", freePort(), generateTlsKey()];
-    const cert = issueNodeCertificate(signer, {
-      name: "n",
-      hosts: [hostname],
-      key,
-    }, Date.now()).toString();
+    const [hostname, port] = ["127.0.0.1", freePort()];
+    const cert = certificateOf(key).toString();
     const seen: string[] = [];
     await using _server = Deno.serve({
       hostname,

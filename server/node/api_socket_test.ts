@@ -7,6 +7,7 @@ function configOf(socket: string, socketGroup: string | null): {
   const none = {
     tokenFile: null,
     readTokenFile: null,
+    autoTls: false,
     tlsCert: null,
     tlsKey: null,
     tlsCa: null,

@@ -4,7 +4,7 @@ import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { BACKLOG_DIRECTORY } from "../backup/mod.ts";
 import { STATUS_RESPONSE } from "../schemas/mod.ts";
 import { pollUntil, systemClock, writePrivateFile } from "../../base/mod.ts";
-import type { NodeConfig } from "../config/mod.ts";
+import { AUTO_TLS_DIRECTORY, type NodeConfig } from "../config/mod.ts";
 import {
   lockLocalNode,
   queryLocalNode,
@@ -23,6 +23,7 @@ const MEMBER_FILES = [
   "raft",
   "member_keys.json",
   "founding.json",
+  AUTO_TLS_DIRECTORY,
   JOIN_SECRET_FILE,
   REMOVAL_FILE,
   BACKLOG_DIRECTORY,

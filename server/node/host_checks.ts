@@ -14,6 +14,7 @@ import {
   type TrustedOwners,
 } from "../os_user/mod.ts";
 import { validatePostgresSettings } from "../postgres/mod.ts";
+import { withoutUnmadeTls } from "./auto_tls.ts";
 import { certificateProblems } from "./certificates.ts";
 
 const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
@@ -77,8 +78,9 @@ export async function checkHost(
 ): Promise<LoadConfigResult> {
   const errors = [...userProblems(loaded), ...portProblems(loaded)];
   if (withSecrets) {
-    errors.push(...await secretProblems(loaded));
-    for (const one of await contentProblems(loaded.config)) {
+    const config = await withoutUnmadeTls(loaded.config);
+    errors.push(...await secretProblems({ ...loaded, config }));
+    for (const one of await contentProblems(config)) {
       errors.push(problemOf(loaded, one.setting, one.message));
     }
   }
@@ -105,7 +107,10 @@ async function contentProblems(
   try {
     if (await dueCertificate(config) === null) return problems;
     // The start replaces the certificate.
-    return problems.filter(({ setting }) => !setting.endsWith(".tls_cert"));
+    const replaced = (["raft", "api", "postgresql"] as const)
+      .filter((section) => config[section].tlsCert === config.raft.tlsCert)
+      .map((section) => `${section}.tls_cert`);
+    return problems.filter(({ setting }) => !replaced.includes(setting));
   } catch (error) {
     return [...problems, {
       setting: "raft.tls_ca_key",

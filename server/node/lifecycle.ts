@@ -78,6 +78,7 @@ import {
   type SqlServices,
 } from "./sql_services.ts";
 import { RAFT_ROLE_WORDS } from "./state_events.ts";
+import { keepAuthority } from "./auto_tls.ts";
 import { runUpkeep, tryToRenewCertificate } from "./upkeep.ts";
 
 /** How long a stop waits for the leadership transfer. */
@@ -287,6 +288,7 @@ async function runAsMember(
     LOG.info("Joining a cluster", { cluster: config.cluster.name });
     await joinCluster(createJoinContext(node), () => isMember(node));
   }
+  if (isMember(node)) await keepAuthority(config);
   if (node.stopping.signal.aborted) return;
   // The node may already know that it was removed.
   if (node.stage !== "removed") {

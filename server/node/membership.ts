@@ -5,6 +5,7 @@ import {
   type RaftServer,
 } from "../../raft/mod.ts";
 import type { LeaderOperation, NodeStage } from "../api/mod.ts";
+import type { NodeConfig } from "../config/mod.ts";
 import { nameObjection } from "../join/mod.ts";
 import { logger } from "../observe/mod.ts";
 import {
@@ -26,19 +27,13 @@ import {
 } from "../state/mod.ts";
 import type { PeerAccess } from "./peer_access.ts";
 import { NODE_REMOVED_MESSAGE, writeRemoval } from "./removal.ts";
-import { generateClusterSecret } from "./secret.ts";
+import { generateNextSecret } from "./secret.ts";
 
 const LOG = logger("node");
 
 /** The fields of a node that membership changes need. */
 export interface MemberNode {
-  readonly config: {
-    readonly node: {
-      readonly id: number;
-      readonly name: string;
-      readonly dataDir: string;
-    };
-  };
+  readonly config: NodeConfig;
   readonly identity: Pick<LogIdentity, "incarnation">;
   readonly raft: RaftServer;
   readonly machine: NodeMachine;
@@ -180,7 +175,7 @@ export async function rotateClusterSecret(
   node: MemberNode,
   end: CallDeadline,
 ): Promise<void> {
-  await proposeSecret(node, generateClusterSecret(), end);
+  await proposeSecret(node, await generateNextSecret(node.config), end);
   LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
 }
 

@@ -3,6 +3,7 @@
  *
  * @module
  */
+export { makeOwnCertificate, withoutUnmadeTls } from "./auto_tls.ts";
 export {
   markDirectory,
   refuseOtherFormat,

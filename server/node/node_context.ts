@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { join } from "node:path";
 import { formatHostPort, systemClock } from "../../base/mod.ts";
 import type { NodeContext } from "../api/mod.ts";
-import { readAuthority } from "../join/mod.ts";
+import { readApiPin, readAuthority } from "../join/mod.ts";
 import type { LogLevelControl, ObservedState } from "../observe/mod.ts";
 import { queryBootstrapState } from "../peers/mod.ts";
 import {
@@ -87,6 +87,8 @@ export function createNodeContext(
     renewKey: (id, end) => rotateMemberKey(node, id, end),
     secret: () => new TextDecoder().decode(node.access.secret()),
     authority: () => readAuthority(config),
+    apiPin: () => readApiPin(config),
+    tlsNames: config.raft.tlsNames,
     changeSecret: (end) => rotateClusterSecret(node, end),
     withoutNewcomers: (run, end) => withJoinsBlocked(node, run, end),
   };

@@ -27,7 +27,7 @@ import {
   type RecoverySurvey,
   whyNotRecover,
 } from "./recovery_plan.ts";
-import { generateClusterSecret } from "./secret.ts";
+import { generateNextSecret } from "./secret.ts";
 
 /** How long another member has to answer. */
 const REACH_TIMEOUT_MS = 3000;
@@ -81,7 +81,7 @@ export async function openQuorumRecovery(
     commit: async () => {
       // A member may have come back while the operator was answering.
       checkRecoverable(await surveyOf(config, group, machine));
-      const secret = generateClusterSecret();
+      const secret = await generateNextSecret(config);
       await proposeRecovery(config, group, survey, secret);
       await group.keep();
       return { secret };

@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { type NodeConfig, readSecretFile } from "../config/mod.ts";
+import { readAuthority, secretWithAuthority } from "../join/mod.ts";
 import { logger } from "../observe/mod.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
@@ -14,6 +15,14 @@ const LOG = logger("node");
 /** Generates a random secret. */
 export function generateClusterSecret(): string {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
+}
+
+/** Generates a secret to replace the cluster's. A node that joins with it arrives at the members' authority. */
+export async function generateNextSecret(config: NodeConfig): Promise<string> {
+  const secret = generateClusterSecret();
+  // A file that cannot be read must not keep the old secret valid. The node's upkeep reports it.
+  const authority = await readAuthority(config).catch(() => null);
+  return authority ? secretWithAuthority(secret, authority) : secret;
 }
 
 /**

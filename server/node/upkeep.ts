@@ -1,8 +1,9 @@
 import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { NodeConfig } from "../config/mod.ts";
-import { clockObjection, renewOwnCertificate } from "../join/mod.ts";
+import { clockObjection } from "../join/mod.ts";
 import { logger } from "../observe/mod.ts";
 import { queryBootstrapState } from "../peers/mod.ts";
+import { makeOwnCertificate } from "./auto_tls.ts";
 import type { Node } from "./node.ts";
 
 /** The interval doubles from the first to the longest: peers may be out of reach just after a start. */
@@ -18,7 +19,7 @@ export async function tryToRenewCertificate(
   if (config.raft.tlsCaKey === null) return null;
   try {
     await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
-    await renewOwnCertificate(config);
+    await makeOwnCertificate(config);
     return null;
   } catch (error) {
     return `This node cannot issue its certificate with tls_ca_key: ${

@@ -23,6 +23,7 @@ export const ADMISSION = v.object({
   secret: v.string(),
   caCertificates: v.string(),
   caKey: v.string(),
+  tlsNames: v.array(LINE),
 });
 
 /** A new node's request. */

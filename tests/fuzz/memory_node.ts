@@ -133,6 +133,8 @@ function contextOf({ machine, raft, stopSignal }: Parts): NodeContext {
     renewKey: () => Promise.resolve(),
     secret: () => "",
     authority: () => Promise.resolve(null),
+    apiPin: () => Promise.resolve(null),
+    tlsNames: [],
     changeSecret: () => Promise.resolve(),
     withoutNewcomers: (run) => run(),
   };

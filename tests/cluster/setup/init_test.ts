@@ -117,7 +117,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
       );
       assertMatch(
         await joinAs(three, wrongPin, 1),
-        /no certificate of the token's cluster/,
+        /does not have the key that the token names/,
       );
       assertMatch(
         await joinAs(three, `${third} --node-name node1`, 1),
@@ -161,8 +161,14 @@ longTest("pgraft init makes a cluster:", async (t) => {
   );
 
   await t.step("another member refuses a used token", async () => {
+    // A token ends with the pin and the address of the member that made it.
+    const member = /.{43}@.*/;
+    const atTwo = second.replace(
+      member,
+      member.exec(await newToken())?.[0] ?? "",
+    );
     assertMatch(
-      await joinAs(four, second.replace(one.api, three.api), 1),
+      await joinAs(four, atTwo, 1),
       /already used, for node 2/,
     );
     assertEquals(await listNames(four.directory), []);

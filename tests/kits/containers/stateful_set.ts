@@ -10,7 +10,11 @@ import { TEST_IMAGE, untilInContainers } from "./pgraft_image.ts";
 
 /** An HTTP probe of a pod. */
 export interface PodProbe {
-  readonly httpGet: { readonly path: string; readonly port: number };
+  readonly httpGet: {
+    readonly path: string;
+    readonly port: number;
+    readonly scheme: string;
+  };
 }
 
 /** The fields of a StatefulSet's `spec` that the stand-in follows. */
@@ -146,14 +150,21 @@ async function createClaim(
 
 async function untilProbePasses(
   pod: TestContainer,
-  { httpGet: { path, port } }: PodProbe,
+  { httpGet: { path, port, scheme } }: PodProbe,
 ): Promise<void> {
-  const url = `http://${await pod.address()}:${port}${path}`;
+  const url = `${scheme.toLowerCase()}://${await pod.address()}:${port}${path}`;
   await untilInContainers([pod], url, async () => {
-    const response = await fetch(url, {
-      signal: AbortSignal.timeout(PROBE_TIMEOUT_MS),
-    });
-    await response.text();
-    return response.ok || null;
+    // Like the kubelet, this does not verify the certificate.
+    const { success } = await new Deno.Command("curl", {
+      args: [
+        "-fsk",
+        "--noproxy",
+        "*",
+        "-m",
+        String(PROBE_TIMEOUT_MS / 1000),
+        url,
+      ],
+    }).output();
+    return success || null;
   });
 }

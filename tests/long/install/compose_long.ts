@@ -53,6 +53,23 @@ containerTest("compose.yaml runs a cluster behind one address", [
   await using ledger = await startRoutedLedger([place]);
 
   await t.step(
+    "replication uses TLS, and a client can verify the shared name",
+    async () => {
+      await shell.run(docBlock("docs/docker.md#authority"));
+      const login =
+        "host=db port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt";
+      const sql =
+        "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
+      assertEquals(
+        await shell.run(
+          `docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; PGPASSWORD=$POSTGRES_PASSWORD psql "${login}" -Atc "${sql}"' < ca.crt`,
+        ),
+        "t",
+      );
+    },
+  );
+
+  await t.step(
     "no row is lost when the primary's container is killed",
     async () => {
       await ledger.untilAcknowledged(20);

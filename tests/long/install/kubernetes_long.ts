@@ -129,6 +129,22 @@ containerTest(
       },
     );
 
+    await t.step("the certificates name the services", async () => {
+      const read = docBlock("docs/kubernetes.md#authority", {
+        "kubectl exec pgraft-0 -- ": "",
+        "> ca.crt": "> /tmp/ca.crt",
+      });
+      const login = `host=pgraft-rw hostaddr=${await present(
+        set.pods[1],
+        "the pod",
+      ).address()} port=${readWritePort} user=postgres sslmode=verify-full sslrootcert=/tmp/ca.crt`;
+      await present(set.pods[0], "the pod").exec(
+        "sh",
+        "-ec",
+        `${read}\nPGPASSWORD=$POSTGRES_PASSWORD psql '${login}' -c 'select 1'`,
+      );
+    });
+
     await t.step("a rolling update switches over first", async () => {
       let printed = "";
       for (const ordinal of [2, 1, 0]) {

@@ -1,0 +1,157 @@
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { longTest } from "../../kits/long.ts";
+import {
+  type InitMachine,
+  joinTokensIn,
+  openInitShell,
+} from "../../kits/nodes/init_kit.ts";
+import { nodeUser, until } from "../../kits/nodes/mod.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+
+const WITNESS = "--postgresql-managed false";
+const NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
+
+Deno.test("pgraft init with networks, a domain and a certificate for the API:", async (t) => {
+  await using shell = await openInitShell();
+  const { run, root } = shell;
+  const [one, two] = [shell.machine("a"), shell.machine("b")];
+  const user = nodeUser();
+  await run(`
+    openssl req -x509 ${NEW_KEY} -subj /CN=page -keyout api.key -out api.crt \\
+      -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
+    ${user ? `chown ${user.name} api.key` : ""}`);
+  const [token] = joinTokensIn(
+    await run(
+      `pgraft init ${one.flags} ${WITNESS} --allow 10.0.0.0/24 --domain shop.example --raft-tls-names db.shop.example ` +
+        `--api-tls-cert ${root}/api.crt --api-tls-key ${root}/api.key`,
+    ),
+  );
+  shell.serve(one);
+
+  await t.step("others cannot read the configuration", async () => {
+    assertEquals(((await Deno.stat(one.config)).mode ?? 0) & 0o007, 0);
+  });
+
+  await t.step("the authority signs for no other site", async () => {
+    const verify = (name: string): Promise<string> =>
+      run(`
+        openssl req -x509 ${NEW_KEY} -subj /CN=x -keyout x.key -out x.crt -CA a/ca.crt -CAkey a/ca.key \\
+          -addext subjectAltName=${name}
+        openssl verify -CAfile a/ca.crt -purpose sslserver x.crt || true`);
+    for (const name of ["DNS:www.example.com", "IP:10.0.1.1", "IP:fd00::1"]) {
+      assertMatch(await verify(name), /permitted subtree violation/);
+    }
+    assertMatch(await verify("DNS:a.shop.example,IP:10.0.0.9"), /x.crt: OK/);
+    assertMatch(await run("openssl x509 -text -in a/ca.crt"), /pathlen:0/);
+  });
+
+  await t.step("a node outside of them does not use its token up", async () => {
+    const init = `pgraft init ${two.flags} ${WITNESS} --join ${token}`;
+    assertMatch(
+      await run(`${init} --raft-advertise 10.0.1.1:7400`, 1),
+      /may not sign for 10.0.1.1/,
+    );
+    await run(init);
+  });
+
+  await t.step("the new node has the further name too", async () => {
+    await run(
+      "openssl verify -CAfile a/ca.crt -verify_hostname db.shop.example b/data/node.crt",
+    );
+  });
+
+  await t.step("the API shows the operator's certificate", async () => {
+    await run(`curl -fsS --cacert api.crt https://${one.api}/livez`);
+  });
+});
+
+longTest("nodes that share only a secret use TLS:", async (t) => {
+  await using shell = await openInitShell();
+  const { run } = shell;
+  const [one, two] = [shell.machine("a"), shell.machine("b")];
+  const peerPort = (at: InitMachine): string =>
+    /--raft-listen (\S+)/.exec(at.settings)?.[1] ?? "";
+  const configure = (at: InitMachine, lines: string): Promise<string> => {
+    const flags = at.settings.matchAll(/--(\w+)-(\S+) (\S+)/g);
+    const user = nodeUser();
+    return run(`mkdir ${at.directory}; cd ${at.directory}
+      (umask 077; openssl rand -hex 32 > secret; echo the-token-of-all-nodes > token)
+      ${user ? `chown -R ${user.name} .` : ""}
+      cat > pgraft.conf <<END
+${lines}
+node.data_dir = ${at.directory}/data
+cluster.secret_file = ${at.directory}/secret
+api.token_file = ${at.directory}/token
+raft.auto_tls = true
+raft.tls_names = db.example
+postgresql.hba.all = hostssl all postgres 127.0.0.1/32 trust
+${
+      [...flags].map(([, section, key = "", value]) =>
+        `${section}.${key.replaceAll("-", "_")} = ${value}`
+      ).join("\n")
+    }
+END`);
+  };
+  const ctl = (at: InitMachine, words: string): Promise<string> =>
+    run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (
+    look: () => string | Promise<string>,
+    pattern: RegExp,
+  ): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), {
+      what: String(pattern),
+      timeoutMs: 60_000,
+      vain: shell.failure,
+    });
+  await configure(one, `node.id = 1\ncluster.members = 1@${peerPort(one)}`);
+  await configure(two, `node.id = 2\ncluster.join = ${peerPort(one)}`);
+  await run(`TMPDIR=/tmp pgraft serve --check --config ${one.config}`);
+  shell.serve(one);
+  await eventually(() => ctl(one, "status"), /primary/);
+
+  await t.step("a node with a wrong secret is told so", async () => {
+    const node = shell.serve(two);
+    await eventually(node.output, /not signed by .* secret/);
+    await run(`pgraft stop --config ${two.config}`);
+  });
+
+  await t.step("it joins with a secret that was changed twice", async () => {
+    await ctl(one, "secret rotate");
+    await ctl(one, "secret rotate");
+    await ctl(one, "secret show > b/secret");
+    shell.serve(two);
+    await eventually(() => ctl(one, "status"), /streaming/);
+  });
+
+  await t.step("a member restarts whatever its secret_file holds", async () => {
+    await run(`pgraft stop --postgres --config ${two.config}`);
+    await run("openssl rand -hex 32 > b/secret");
+    shell.serve(two);
+    await eventually(() => ctl(two, "status"), /streaming/);
+  });
+
+  await t.step("a client verifies one node with another's ca.crt", async () => {
+    const authority = join(two.directory, "data", "tls", "ca.crt");
+    await eventually(
+      () =>
+        run(
+          `${
+            findProgram("psql")
+          } -Atc 'select ssl from pg_stat_ssl join pg_stat_replication using (pid)' ` +
+            `'host=db.example hostaddr=127.0.0.1 port=${two.routerPort} user=postgres ` +
+            `sslmode=verify-full sslrootcert=${one.directory}/data/tls/ca.crt' &&
+            openssl verify -CAfile ${authority} a/data/tls/node.crt`,
+        ),
+      /^t$/m,
+    );
+  });
+
+  await t.step("a removal names what the machine still knows", async () => {
+    const printed = await ctl(one, "nodes remove 2 --yes");
+    assertMatch(printed, /It has the token of token_file, which node1 uses/);
+    assertMatch(printed, /It has the key of the certificate authority/);
+    assertMatch(printed, /pgraft ctl user password/);
+    assertNotMatch(printed, /backup/);
+  });
+});
