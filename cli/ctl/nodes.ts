@@ -231,7 +231,7 @@ const REMOVE: CliCommand = ctlCommand({
   ],
   summary: "Remove a member",
   about: [
-    "The member loses all access: its key is revoked, and the cluster's secret is rotated.",
+    "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",
   ],
   examples: [
     { line: "pgraft ctl nodes remove 4", does: "Remove node 4" },
@@ -274,7 +274,14 @@ const REMOVE: CliCommand = ctlCommand({
     await printSuccess(
       session,
       body,
-      `Node ${args.id} is no longer a member${rest}`,
+      [
+        `Node ${args.id} is no longer a member${rest}`,
+        "",
+        "If you do not trust its machine, there is more to do:",
+        ...body.still_known.map(({ what, change }) =>
+          `- ${what}.\n  ${change}.`
+        ),
+      ].join("\n"),
     );
     return EXIT.ok;
   },

@@ -111,10 +111,8 @@ Deno.test("members are added, promoted and removed as far as the group bears it"
     assert(target.status >= 409, JSON.stringify(target.body));
 
     const removed = await ask("DELETE", "/v1/nodes/2");
-    assertEquals([removed.status, removed.body], [200, {
-      id: 2,
-      removed: true,
-    }]);
+    assertEquals([removed.status, removed.body.removed], [200, true]);
+    assertMatch(JSON.stringify(removed.body.still_known), /pgraft wipe/);
     assertEquals((await ask("GET", "/v1/nodes/2")).status, 404);
     for (
       const [method, path] of [["DELETE", "/v1/nodes/2"], [

@@ -3,6 +3,7 @@ import { messageOf, systemClock, waitForChange } from "../../base/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import type { Route, RouteResponse } from "../http/mod.ts";
 import { removeFromSyncRules, withRequestDeadline } from "../postgres/mod.ts";
+import { listStillKnown } from "../inspect/mod.ts";
 import { addressObjection } from "../join/mod.ts";
 import { type CallDeadline, Problem } from "../request/mod.ts";
 import {
@@ -13,7 +14,10 @@ import {
   NODE_REMOVED_RESPONSE,
   SECRET_RESPONSE,
   SNAPSHOT_RESPONSE,
+  type StillKnownJson,
 } from "../schemas/mod.ts";
+import { askEachMember } from "./ask_members.ts";
+import { clusterToJson } from "./cluster.ts";
 import {
   type LeaderOperation,
   type NodeContext,
@@ -65,7 +69,10 @@ export interface MembershipRouteContext extends
 }
 
 /** The routes that change members and leadership. */
-export function membershipRoutes(context: MembershipRouteContext): Route[] {
+export function membershipRoutes(
+  context: MembershipRouteContext,
+  stillKnown: (id: number, keepsSecret: boolean) => Promise<StillKnownJson[]>,
+): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -94,8 +101,14 @@ export function membershipRoutes(context: MembershipRouteContext): Route[] {
       handle: async ({ params: { id }, query }, { end }) => {
         requireMember(context);
         const { force, keep_secret: keepsSecret } = query;
+        // Afterwards the member would not answer.
+        const known = await stillKnown(id, keepsSecret);
         await removeMember(context, id, { force, keepsSecret, end });
-        return respondWith(NODE_REMOVED_RESPONSE, { id, removed: true });
+        return respondWith(NODE_REMOVED_RESPONSE, {
+          id,
+          removed: true,
+          still_known: known,
+        });
       },
     }),
     ...secretRoutes(context),
@@ -221,6 +234,28 @@ async function add(
     expectedIndex: body.expected_configuration_index ?? null,
   }, end);
   return respondWith(NODE_ADDED_RESPONSE, { id: body.id, added: true }, 201);
+}
+
+/** Asks the members which secrets they share with one that is about to be removed. */
+export async function findStillKnown(
+  context: NodeContext,
+  id: number,
+  keepsSecret: boolean,
+): Promise<StillKnownJson[]> {
+  const salt = crypto.randomUUID();
+  const { answers, missing } = await askEachMember(
+    clusterToJson(context).members,
+    (member) => context.askMember(member, "secret_digests", { salt }),
+  );
+  return listStillKnown({
+    removed: answers.find(({ member_id }) => member_id === id)?.answer ?? null,
+    staying: answers.filter(({ member_id }) => member_id !== id),
+    silent: missing.filter(({ member_id }) => member_id !== id).map((
+      { member },
+    ) => member),
+    hasDatabase: context.machine.cluster().systemId !== null,
+    keepsSecret,
+  });
 }
 
 /** How a member is removed. */

@@ -38,7 +38,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
       forceElection: () => {},
       takeSnapshot: () => {},
     },
-  });
+  }, () => Promise.resolve([]));
   const route = routes.find(({ path }) => path === "/v1/transfer");
   assert(route);
   const answer = Promise.resolve(route.handle({

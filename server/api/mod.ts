@@ -24,7 +24,7 @@ import { inspectRoutes } from "./inspect.ts";
 import { joinRoutes } from "./join.ts";
 import { kvRoutes } from "./kv.ts";
 import { logRoutes } from "./log.ts";
-import { membershipRoutes } from "./membership.ts";
+import { findStillKnown, membershipRoutes } from "./membership.ts";
 import { createMetricsPage } from "./metrics_page.ts";
 import { openapiRoute } from "./openapi.ts";
 import { overviewRoutes } from "./overview.ts";
@@ -107,7 +107,10 @@ export function apiRoutes(
     ...etcdMemberRoutes(context),
     ...clusterRoutes(context),
     ...overviewRoutes(context),
-    ...membershipRoutes(context),
+    ...membershipRoutes(
+      context,
+      (...removal) => findStillKnown(context, ...removal),
+    ),
     ...haRoutes(context),
     ...scheduleRoutes(context),
     ...backupRoutes(context),

@@ -19,6 +19,7 @@ export {
   readServerLogPage,
 } from "./logs.ts";
 export * from "./move_risks.ts";
+export * from "./shared_secrets.ts";
 export type * from "./questions.ts";
 export {
   type RedactableConfig,

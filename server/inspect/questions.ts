@@ -12,6 +12,7 @@ import type { MemberFacts } from "./facts.ts";
 import type { LogPageRequest } from "./logs.ts";
 import type { MoveRisks } from "./move_risks.ts";
 import type { LocalSessions, SignalTarget } from "./sessions.ts";
+import type { SecretDigests } from "./shared_secrets.ts";
 import type { LocalSlot } from "./slots.ts";
 import type { MemberVitals } from "./vitals.ts";
 
@@ -29,6 +30,8 @@ export interface MemberQuestions {
   /** For a drill. Returns the position of the last confirmed commit. */
   crash: [{ readonly epoch: number }, string];
   facts: [null, MemberFacts];
+  /** Asked before a removal. */
+  secret_digests: [{ readonly salt: string }, SecretDigests];
   vitals: [null, MemberVitals];
   /** For a node that has just started, and so has none of the last hour. */
   samples: [null, readonly ChartSampleJson[]];

@@ -15,6 +15,7 @@ import {
   changeCatalog,
   createInspectConnection,
   type DatabaseFacts,
+  digestSecrets,
   type LinkFacts,
   type MemberAnswers,
   type MemberFacts,
@@ -47,6 +48,8 @@ const PROBE_TIMEOUT_MS = 2000;
 const READ_TIMEOUT_MS = 4000;
 /** Shorter than the default timeout of `ctl`. */
 const SIGNAL_TIMEOUT_MS = 9000;
+/** A removal waits for this answer, often from a machine that is gone. */
+const DIGESTS_TIMEOUT_MS = 1000;
 /** The requests that change something, so that their outcome is unknown without an answer. */
 const CHANGE_TIMEOUTS_MS: Partial<Record<keyof MemberAnswers, number>> = {
   cancel: SIGNAL_TIMEOUT_MS,
@@ -118,6 +121,7 @@ export function createMemberAnswers(
         epoch,
       );
     },
+    secret_digests: ({ salt }) => digestSecrets(node.config, salt),
     slots: () => connected(querySlots),
     vitals: createVitalsMeter(
       node,
@@ -210,7 +214,8 @@ export function createAskMember(node: Node, own: MemberAnswers): AskMember {
       throw new Problem("not_found", `Node ${id} is not a member`);
     }
     const isChange = question in CHANGE_TIMEOUTS_MS;
-    const timeoutMs = CHANGE_TIMEOUTS_MS[question] ?? READ_TIMEOUT_MS;
+    const timeoutMs = CHANGE_TIMEOUTS_MS[question] ??
+      (question === "secret_digests" ? DIGESTS_TIMEOUT_MS : READ_TIMEOUT_MS);
     try {
       if (peer) {
         return await askPeer(

@@ -184,9 +184,17 @@ export const NODE_ADDED_RESPONSE = responseSchema("The member was added", {
   added: v.boolean(),
 });
 
+const STILL_KNOWN = v.object({ what: v.string(), change: v.string() });
+/** Something that a removed member's machine knows, and the remedy. */
+export type StillKnownJson = JsonOf<typeof STILL_KNOWN>;
+
 export const NODE_REMOVED_RESPONSE = responseSchema("The member was removed", {
   id: UINT,
   removed: v.boolean(),
+  still_known: described(
+    v.array(STILL_KNOWN),
+    "What the machine still knows, and what to change if you do not trust it",
+  ),
 });
 
 export const NODE_PROMOTED_RESPONSE = responseSchema(
