@@ -98,6 +98,7 @@ containerTest("compose.yaml runs a cluster behind one address", [
   });
 
   await t.step("the profile adds Prometheus and Grafana", async () => {
+    await shell.run("mkdir -p deploy/prometheus");
     // Their images can't be pulled here.
     const listed = await shell.run(
       docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }),

@@ -221,6 +221,14 @@ async function refusesBadInput(): Promise<void> {
     await inVolume([mount], `ls ${HOME}/data`),
     "PG_VERSION\npostmaster.pid",
   );
+  await inVolume(
+    [mount],
+    `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`,
+  );
+  await refused(
+    [mount, ...LOGIN],
+    /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "false"/,
+  );
 }
 
 containerTest("the image replaces the official one", [], async (t) => {
