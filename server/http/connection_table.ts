@@ -32,6 +32,13 @@ export const CONNECTION_BYTES = 80 << 10;
 /** One address may have this share of the strangers' memory. */
 const ADDRESS_SHARE = 0.75;
 
+/**
+ * The memory of a closed TLS connection returns only with a full garbage collection. So there is a rate limit on those
+ * that never show a credential: a burst and a rate for one address, and for all.
+ */
+const TLS_STRANGERS = { burst: 200, perSecond: 40, allFactor: 2 };
+const ALL_HOSTS = "";
+
 /** Why the server closed a connection. */
 export type DisconnectReason =
   /** The client sent no complete header, or no credential, in time. */
@@ -41,7 +48,9 @@ export type DisconnectReason =
   /** The client stopped reading the response. */
   | "stalled"
   /** There was no room, and its address had the most. */
-  | "displaced";
+  | "displaced"
+  /** Its address has made too many connections without a credential. */
+  | "too_often";
 
 /** A listener's current connections and its cumulative disconnects. */
 export interface HttpListenerStats {
@@ -55,6 +64,7 @@ export interface HttpConnection {
   readonly host: string;
   readonly sinceMs: number;
   readonly close: () => void;
+  hasTls: boolean;
   /** The number of active requests. */
   active: number;
   /** When its last request ended; null before the first. */
@@ -118,7 +128,16 @@ export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
   readonly #strangers = new Pool();
   readonly #trusted = new Pool();
-  readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0 };
+  readonly #cuts = {
+    no_request: 0,
+    idle: 0,
+    stalled: 0,
+    displaced: 0,
+    too_often: 0,
+  };
+  /** By address, the strangers with TLS that have left, less what the rate has allowed since. */
+  readonly #departed = new Map<string, number>();
+  #sweptAtMs = 0;
   readonly #maxStrangerBytes: number;
   readonly #maxTrusted: number;
 
@@ -151,6 +170,7 @@ export class ConnectionTable {
       host,
       sinceMs: nowMs,
       close,
+      hasTls: false,
       active: 0,
       idleSinceMs: null,
       stalledSinceMs: null,
@@ -177,11 +197,36 @@ export class ConnectionTable {
 
   delete(connection: HttpConnection): void {
     if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
+    else if (connection.hasTls) {
+      for (const host of [connection.host, ALL_HOSTS]) {
+        this.#departed.set(host, (this.#departed.get(host) ?? 0) + 1);
+      }
+    }
+  }
+
+  /** Closes a new connection that may not begin TLS, and returns whether it may. An address that was quiet always may. */
+  admitHandshake(connection: HttpConnection): boolean {
+    const { burst, allFactor } = TLS_STRANGERS;
+    const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) =>
+      this.#departed.get(host)
+    );
+    const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
+    if (!isAdmitted) this.#cut(connection, "too_often");
+    return connection.hasTls = isAdmitted;
   }
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
     const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
+    const { perSecond, allFactor } = TLS_STRANGERS;
+    for (const [host, count] of this.#departed) {
+      const left = count -
+        (host === ALL_HOSTS ? allFactor : 1) * perSecond *
+          (nowMs - this.#sweptAtMs) / 1000;
+      if (left > 0) this.#departed.set(host, left);
+      else this.#departed.delete(host);
+    }
+    this.#sweptAtMs = nowMs;
     for (const connection of this.all()) {
       const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
       const isNew = active === 0 && idleSinceMs === null;

@@ -104,3 +104,16 @@ Deno.test("each time limit ends only its kind of connection", () => {
     [],
   ]);
 });
+
+Deno.test("an address that begins TLS again and again without a credential must wait, and others need not", () => {
+  const { table, enter } = createTable();
+  for (let count = 0; count < 200; count++) {
+    table.delete(Object.assign(enter("a"), { hasTls: true }));
+  }
+  assertEquals(["a", "b"].map((name) => table.admitHandshake(enter(name))), [
+    false,
+    true,
+  ]);
+  table.closeExpired(1000);
+  assertEquals(table.admitHandshake(enter("a")), true);
+});

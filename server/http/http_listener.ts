@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import http from "node:http";
 import net from "node:net";
 import tls from "node:tls";
@@ -55,6 +56,8 @@ const TLS_HANDSHAKE = 0x16;
 const MAX_HEADER_BYTES = 16 << 10;
 /** A client with more unanswered requests on one connection is disconnected. */
 const MAX_PIPELINED = 4;
+/** A longer text would be copied to the heap once more, to join it with its header. */
+const LARGE_TEXT_CHARS = 16 << 10;
 const SWITCHING_PROTOCOLS = 101;
 
 /**
@@ -189,6 +192,7 @@ export class HttpListener {
     raw.once("data", (first: Uint8Array) => {
       raw.pause().unshift(first);
       if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
+        if (!this.#table.admitHandshake(connection)) return;
         this.#handshakes.set(ends, parse);
         this.#secure?.emit("connection", raw);
       } else {
@@ -267,7 +271,9 @@ export class HttpListener {
       out && !raw.begin && (headers.has("content-length") || !response.body)
     ) {
       const text = await response.text();
-      out.writeHead(status, [...headers].flat()).end(text);
+      out.writeHead(status, [...headers].flat()).end(
+        text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text),
+      );
       // What the kernel has not taken waits as text, as bytes, and encrypted.
       heldBytes = 3 * out.writableLength;
       if (heldBytes === 0) return;

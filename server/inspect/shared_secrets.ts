@@ -34,9 +34,9 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
       "Replace the S3 credentials and revoke the old ones, or shut the machine out of the directory or service",
   },
   backup_key: {
-    path: ({ backup }) => backup.keyFile,
+    path: ({ backup }) => backup.target === null ? null : backup.keyFile ?? "",
     what: "the key of the backups",
-    change: "Change the key: see docs/backup.md",
+    change: "Run pgraft ctl backup key rotate, and renew your copy of the keys",
   },
 };
 

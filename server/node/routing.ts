@@ -1,4 +1,5 @@
 import {
+  pause,
   pollUntil,
   present,
   shareResult,
@@ -176,8 +177,13 @@ async function noteCancellingRole(node: Node, user: string): Promise<void> {
   }
 }
 
+/** Anybody can send cancel requests. Spaced out, their lookups share one connection to each member. */
+const LOOKUP_MS = { spacing: 15, longestWait: 2000 };
+
 function agentQueriesOf(node: Node): AgentQueries {
   const own = createRouterAnswers(node);
+  const clock = systemClock();
+  let nextLookupMs = 0;
   const peerOf = (id: number): BootstrapPeer => {
     const peer = node.raft.status().members.find((one) => one.id === id);
     if (peer) return peer;
@@ -206,7 +212,11 @@ function agentQueriesOf(node: Node): AgentQueries {
         ? await node.syncWaiters()
         : await queryPeerSyncWaiters(node.relay.http(), peerOf(id)),
     noteCancellingRole: (user) => noteCancellingRole(node, user),
-    cancel({ pid, key }): Promise<CancelLookupResult> {
+    async cancel({ pid, key }): Promise<CancelLookupResult> {
+      const waitMs = Math.max(0, nextLookupMs - clock.nowMs());
+      if (waitMs > LOOKUP_MS.longestWait) return NO_SESSIONS;
+      nextLookupMs = clock.nowMs() + waitMs + LOOKUP_MS.spacing;
+      if (waitMs > 0) await pause(clock, waitMs, node.stopping.signal);
       const asked = [...node.machine.cluster().members.keys()]
         .filter((id) => !node.ha?.reports.isLost(id))
         .map((id) =>
@@ -219,7 +229,7 @@ function agentQueriesOf(node: Node): AgentQueries {
           one.then((answer) => answer.isTaken ? answer : Promise.reject())
         ),
       );
-      return taken.catch(async () =>
+      return await taken.catch(async () =>
         mergeSessionAnswers(await Promise.all(asked))
       );
     },

@@ -5,6 +5,7 @@ import {
   type RawHandler,
   shareFiles,
   systemClock,
+  type Timer,
   withTimeout,
 } from "../../base/mod.ts";
 import {
@@ -39,6 +40,7 @@ export interface PeerDialerOptions {
 
 /** A member proves itself with its second request. */
 const STRANGER_LIMITS = { strangerMs: 5000, strangerBytes: 8 << 20 };
+const SHARED_CLIENT_MS = 1000;
 /** How long a peer may take to show whether it speaks TLS. */
 const TLS_PROBE_TIMEOUT_MS = 500;
 
@@ -60,12 +62,16 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
   const listen: PeerDialer["listen"] = (where, handler) =>
     listenBounded(options, where, handler);
   if (tls === null) return { ...clear, listen };
+  const clients = new SecureClients(tls, options.clock);
   return {
-    listen,
+    async listen(where, handler): Promise<PeerListener> {
+      const { address, close } = await listen(where, handler);
+      return { address, close: () => (clients.close(), close()) };
+    },
     dial: async (address, version, signal) =>
       await isClear(options, tls, address, signal)
         ? await clear.dial(address, version, signal)
-        : dialSecure(tls, address),
+        : clients.dial(address),
     connect: async (address, signal) =>
       await isClear(options, tls, address, signal)
         ? await clear.connect(address, signal)
@@ -114,19 +120,58 @@ async function listenBounded(
 }
 
 /**
- * Dials with the current certificates; a connection lives only as long as its use. Always HTTP/1.1: over TLS, Deno's
- * HTTP/2 takes 1.5 times as long (deno task bench peers).
+ * Calls that follow each other share their connections, because a stranger can cause many, and each TLS handshake takes
+ * time and memory. None is reused after a second: one to a vanished peer would swallow every call.
  */
-function dialSecure(tls: TlsStore, address: HostPort): PeerConnection {
-  const { cert, key, ca } = tls.current();
-  const client = Deno.createHttpClient({
-    http1: true,
-    http2: false,
-    cert,
-    key,
-    ...(ca === null ? {} : { caCerts: [ca] }),
-  });
-  return createPeerConnection("https", address, client);
+class SecureClients {
+  readonly #options: { readonly tls: TlsStore; readonly clock: Clock };
+  #current: {
+    readonly client: Deno.HttpClient;
+    readonly timer: Timer;
+    users: number;
+  } | null = null;
+  #isClosed = false;
+
+  constructor(tls: TlsStore, clock: Clock) {
+    this.#options = { tls, clock };
+  }
+
+  dial(address: HostPort): PeerConnection {
+    const { tls, clock } = this.#options;
+    const { cert, key, ca } = tls.current();
+    const own = this.#current ??= {
+      client: Deno.createHttpClient({
+        http1: true,
+        http2: false,
+        cert,
+        key,
+        ...(ca === null ? {} : { caCerts: [ca] }),
+      }),
+      timer: clock.after(SHARED_CLIENT_MS, () => this.#retire()),
+      users: 0,
+    };
+    own.users += 1;
+    if (this.#isClosed) this.#retire();
+    let isOpen = true;
+    const close = (): void => {
+      if (isOpen && --own.users === 0 && own !== this.#current) {
+        own.client.close();
+      }
+      isOpen = false;
+    };
+    return { ...createPeerConnection("https", address, own.client), close };
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#retire();
+  }
+
+  #retire(): void {
+    this.#current?.timer.cancel();
+    if (this.#current?.users === 0) this.#current.client.close();
+    this.#current = null;
+  }
 }
 
 /** Connects and completes the mutual TLS handshake. */

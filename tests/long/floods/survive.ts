@@ -86,7 +86,6 @@ async function outlive(
     ...flooded.map((node, at) => residentBytes(node) - (sizesBefore[at] ?? 0)),
   );
   assert(grown < MAX_GROWTH_BYTES, `A node has grown by ${grown >> 20} MB`);
-  console.log(`A node has grown by at most ${grown >> 20} MB`);
   await ledger.untilAcknowledged(ROWS);
   await cluster.settled();
   const since = (await cluster.history()).filter(({ epoch }) =>
