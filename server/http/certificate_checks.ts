@@ -154,7 +154,7 @@ function checkAuthority(
   );
 }
 
-/** @throws {TlsError} If a certificate does not name the host by which others reach this node. */
+/** Throws a {@linkcode TlsError} unless a certificate names the host by which others reach this node. */
 export function checkCertificateName(
   { section, cert }: Pick<TlsFiles, "section" | "cert">,
   own: X509Certificate,

@@ -58,7 +58,7 @@ export function hasRight(
     own === "operate" && right === "read";
 }
 
-/** @throws {Problem} If the caller lacks a right that `what` needs. */
+/** Throws a problem if the caller lacks a right that `what` needs. */
 export function requireRight(
   identity: CallerIdentity,
   right: Right,
