@@ -47,6 +47,10 @@ export interface HttpListenerOptions {
     readonly isOptional: boolean;
     readonly onFailure: (why: string) => void;
   } | null;
+  /** Runs the handling of a request, given the platform's response object. It is for tracing. */
+  readonly around?:
+    | ((response: object, handle: () => void) => void)
+    | undefined;
   /** Whether the handler may switch protocols. Otherwise a request for that is served like any other. */
   readonly upgrades?: boolean;
 }
@@ -91,7 +95,11 @@ export class HttpListener {
     this.#table = new ConnectionTable(options.limits);
     // Deno keeps a connection alive only if its server listens.
     Object.defineProperty(this.#parser, "listening", { value: true });
-    this.#parser.on("request", (message, out) => this.#serve(message, out));
+    const { around = (_response, handle) => handle() } = options;
+    this.#parser.on(
+      "request",
+      (message, out) => around(out, () => this.#serve(message, out)),
+    );
     if (!options.upgrades) return;
     this.#parser.on("upgrade", (message, _socket, early) => {
       if (early.length > 0) message.socket.destroy();
@@ -250,6 +258,8 @@ export class HttpListener {
     let heldBytes = 0;
     const finish = (): void => {
       socket.off("close", abort);
+      // The next request comes behind what is left of this body.
+      message.resume();
       connection.active -= 1;
       connection.idleSinceMs = clock.nowMs();
       connection.stalledSinceMs = null;

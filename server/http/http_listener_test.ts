@@ -200,3 +200,17 @@ Deno.test("a listener says which port is taken", () =>
       `Can't listen at ${HOST}:${port}`,
     );
   }));
+
+Deno.test("a body that is read only in part does not block the next request", () =>
+  withHttpListener({}, async ({ body }) => {
+    for await (const _chunk of body ?? []) break;
+    return hello();
+  }, async (httpListener) => {
+    using conn = await connect(httpListener);
+    const body = "x".repeat(1 << 20);
+    await writeToListener(
+      conn,
+      `POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}GET / HTTP/1.0\r\n\r\n`,
+    );
+    assertEquals((await readAll(conn)).match(/hello/g)?.length, 2);
+  }));

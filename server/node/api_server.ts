@@ -139,6 +139,7 @@ export async function serveApi(
       maxConnections: shareFiles(openFileLimit()).api,
     },
     clock,
+    around: node.tracing?.serve,
     tls: source &&
       {
         source,

@@ -92,6 +92,8 @@ export interface Otel {
   readonly tracer: Tracer;
   readonly meter: Meter;
   active(): OtelContext;
+  /** Runs a function, and whatever it awaits, in a context. */
+  within(context: OtelContext, run: () => void): void;
 }
 
 /** The key of the span in a context, as defined by the OpenTelemetry API. */
@@ -113,5 +115,6 @@ export function openTelemetry(version: string): Otel | null {
     tracer: tracerProvider.getTracer("pgraft", version),
     meter: meterProvider.getMeter("pgraft", version),
     active: () => contextManager.active(),
+    within: (context, run) => contextManager.with(context, run),
   };
 }

@@ -29,6 +29,8 @@ export interface ProposalTrace {
 
 /** Traces a request through forwarding, commit and the apply on every node. */
 export interface Tracing {
+  /** Makes the span that Deno has attached to a response of `node:http` the active one, while `handle` runs. */
+  serve(response: object, handle: () => void): void;
   /** Names the span of the request that is being served, once its route is known. */
   routed(method: string, route: string): void;
   /** Records the response status of the current request. */
@@ -80,6 +82,12 @@ export function createTracing(
     forwards: new Map(),
   };
   return {
+    serve: (response, handle) => {
+      const span = Object.getOwnPropertySymbols(response).map((key) =>
+        Reflect.get(response, key)
+      ).find(isSpan);
+      otel.within(otel.active().setValue(SPAN_KEY, span), handle);
+    },
     routed: (method, route) => nameRequest(state, method, route),
     answered: (status) => {
       const span = otel.active().getValue(SPAN_KEY);

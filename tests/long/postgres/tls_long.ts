@@ -18,6 +18,7 @@ async function makeCertificate(
     args: [
       ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"],
       ...["-subj", "/CN=members", "-keyout", key, "-out", cert],
+      ...["-addext", "subjectAltName=IP:127.0.0.1"],
     ],
   }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
