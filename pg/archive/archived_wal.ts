@@ -31,6 +31,8 @@ export interface ArchivedWal {
   readonly segmentBytes: number;
   /** Oldest first. */
   readonly stretches: readonly WalStretch[];
+  /** A stretch's time is only part of an object's name. This reads that object, and throws if the store refuses it. */
+  proveTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
   readSegment(segment: number, endLsn: Lsn): Promise<Uint8Array<ArrayBuffer>>;
 }
@@ -128,6 +130,12 @@ export async function openArchivedWal(
     history,
     segmentBytes,
     stretches: stretchesOf(pieces),
+    async proveTime({ endLsn, atMs }): Promise<void> {
+      const last = pieces.findLast((one) =>
+        one.endLsn === endLsn && one.atMs === atMs
+      );
+      if (last) await store.read(walObjectKey(last.object));
+    },
     async readSegment(segment, endLsn): Promise<Uint8Array<ArrayBuffer>> {
       const startLsn = segment * segmentBytes;
       const bytes = new Uint8Array(segmentBytes);

@@ -173,7 +173,7 @@ export async function findRestorePlan(
   return {
     plan,
     notes: [
-      ...notesOn(plan, content, target.cluster),
+      ...notesOn(plan, content, target.cluster, await describeEnd(plan)),
       ...unused,
       ...unverified
         ? ["With --unverified, a forged object is not noticed"]
@@ -182,14 +182,20 @@ export async function findRestorePlan(
   };
 }
 
+function describeEnd({ wal, stretch }: RestorePlan): Promise<string> {
+  return wal.proveTime(stretch).then(
+    () => new Date(stretch.atMs).toISOString(),
+    (error) => `an unknown time: ${messageOf(error)}`,
+  );
+}
+
 function* notesOn(
   { backup, chain, stretch, stop, wal }: RestorePlan,
   { backups, refused }: ArchiveContent,
   cluster: string,
+  end: string,
 ): Generator<string> {
-  yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${
-    new Date(stretch.atMs).toISOString()
-  }`;
+  yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${end}`;
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   if (stop.kind === "latest" && stretch !== wal.stretches.at(-1)) {
     yield `The archive has a gap at ${

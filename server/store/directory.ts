@@ -1,4 +1,6 @@
-import { dirname, join } from "node:path";
+import { constants } from "node:fs";
+import { open } from "node:fs/promises";
+import { basename, dirname, join, resolve } from "node:path";
 import {
   currentUserAndGroup,
   listNames,
@@ -17,16 +19,61 @@ const TIMEOUT_MS = 60_000;
 const DRAFTS = ".drafts";
 const DRAFT_LIFETIME_MS = 3_600_000;
 
+/**
+ * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
+ * folder. Whoever can write to the target could otherwise link it to the data directory, and have that deleted.
+ */
+async function inFolder<T>(
+  root: string,
+  folder: string,
+  run: (path: string) => Promise<T>,
+): Promise<T> {
+  const path = resolve(await Deno.realPath(root), folder);
+  const opened = await open(path, constants.O_RDONLY | constants.O_DIRECTORY)
+    .catch((error) => {
+      throw error.code === "ENOENT"
+        ? new Deno.errors.NotFound(error.message)
+        : error.code === "EACCES"
+        ? new Deno.errors.PermissionDenied(error.message)
+        : error;
+    });
+  try {
+    const held = Deno.build.os === "linux"
+      ? `/proc/self/fd/${opened.fd}`
+      : path;
+    if (await Deno.realPath(held) !== path) {
+      throw new Error(`${folder} is behind a symbolic link`);
+    }
+    return await run(`${held}/`);
+  } finally {
+    await opened.close();
+  }
+}
+
 /** Never makes the target itself: a missing one may be a file system that is not mounted. */
 async function makeFolder(root: string, folder: string): Promise<void> {
   if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) {
     return;
   }
   await makeFolder(root, dirname(folder));
-  await Deno.mkdir(join(root, folder), { mode: 0o700 }).catch((error) => {
-    if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+  await inFolder(root, dirname(folder), async (parent) => {
+    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch(
+      (error) => {
+        if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+      },
+    );
+    await syncPath(parent);
   });
-  await syncPath(join(root, dirname(folder)));
+}
+
+async function writeDraft(draft: string, bytes: Uint8Array): Promise<void> {
+  using file = await Deno.open(draft, {
+    write: true,
+    createNew: true,
+    mode: 0o600,
+  });
+  await writeAll(file, bytes);
+  await file.sync();
 }
 
 async function createFile(
@@ -35,42 +82,48 @@ async function createFile(
   bytes: Uint8Array,
 ): Promise<"created" | "exists"> {
   await makeFolder(root, DRAFTS);
-  const draft = join(root, DRAFTS, `${Date.now()}-${crypto.randomUUID()}`);
-  try {
-    {
-      using file = await Deno.open(draft, {
-        write: true,
-        createNew: true,
-        mode: 0o600,
-      });
-      await writeAll(file, bytes);
-      await file.sync();
-    }
-    await makeFolder(root, dirname(key));
-    // Unlike a rename, a link never replaces a file.
-    const result = await Deno.link(draft, join(root, key)).then(
-      () => "created" as const,
-      (error) => {
-        if (error instanceof Deno.errors.AlreadyExists) {
-          return "exists" as const;
+  await makeFolder(root, dirname(key));
+  return await inFolder(
+    root,
+    DRAFTS,
+    (drafts) =>
+      inFolder(root, dirname(key), async (folder) => {
+        const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
+        try {
+          await writeDraft(draft, bytes);
+          // Unlike a rename, a link never replaces a file.
+          const result = await Deno.link(draft, folder + basename(key)).then(
+            () => "created" as const,
+            (error) =>
+              error instanceof Deno.errors.AlreadyExists
+                ? "exists" as const
+                : Promise.reject(error),
+          );
+          await syncPath(folder);
+          return result;
+        } finally {
+          await removeIfThere(draft);
         }
-        throw error;
-      },
-    );
-    await syncPath(join(root, dirname(key)));
-    return result;
-  } finally {
-    await removeIfThere(draft);
-  }
+      }),
+  );
 }
 
 /** Removes what nodes were writing when they died. */
-async function removeOldDrafts(root: string): Promise<void> {
-  for (const name of await listNames(join(root, DRAFTS))) {
-    if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) {
-      await removeIfThere(join(root, DRAFTS, name));
+function removeOldDrafts(root: string): Promise<void> {
+  return inFolder(root, DRAFTS, async (drafts) => {
+    for (const name of await listNames(drafts)) {
+      if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) {
+        await removeIfThere(drafts + name);
+      }
     }
+  });
+}
+
+async function readFile(path: string): Promise<Uint8Array<ArrayBuffer>> {
+  if (!(await Deno.lstat(path)).isFile) {
+    throw new Error(`${basename(path)} is no regular file`);
   }
+  return await Deno.readFile(path);
 }
 
 function adviceFor(error: unknown): string {
@@ -127,15 +180,24 @@ export function createDirectoryStore(
         await (cleaning ??= removeOldDrafts(root).catch(() => {}));
         return await createFile(root, key, bytes);
       }),
-    read: (key) => call(() => nullIfMissing(Deno.readFile(join(root, key)))),
+    read: (key) => call(() => nullIfMissing(readFile(join(root, key)))),
     list: (folder) =>
       call(async () => {
         const entries = await nullIfMissing(
-          Array.fromAsync(Deno.readDir(join(root, folder))),
+          inFolder(root, folder, (path) => Array.fromAsync(Deno.readDir(path))),
         ) ?? [];
         return entries.filter(({ isFile }) => isFile).map(({ name }) => name)
           .sort();
       }),
-    remove: (key) => call(() => removeIfThere(join(root, key))),
+    remove: (key) =>
+      call(async () =>
+        void await nullIfMissing(
+          inFolder(
+            root,
+            dirname(key),
+            (folder) => removeIfThere(folder + basename(key)),
+          ),
+        )
+      ),
   };
 }
