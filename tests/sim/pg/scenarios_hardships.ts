@@ -294,8 +294,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       const old = cluster.primary();
       shutDownCleanly(cluster.sim, old);
       cluster.until("it starts", () => old.proc?.mode === "primary");
-      cluster.kill(old);
-      cluster.revive(old);
+      killServer(cluster.sim, old);
       untilWritten(cluster, 5000);
     },
   },

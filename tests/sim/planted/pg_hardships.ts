@@ -233,6 +233,10 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
       file: "pg/policy/plan_primary.ts",
       old: " || !isShutDown(view)) {",
       new: ") {",
+    }, {
+      file: "pg/policy/plan_primary.ts",
+      old: "end?.lsn === grant.startLsn",
+      new: "true",
     }],
     seeds: 1,
   },
