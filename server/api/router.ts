@@ -32,7 +32,9 @@ import {
   stringParameter,
 } from "./define_route.ts";
 import * as v from "valibot";
+import { logger } from "../observe/mod.ts";
 
+const AUDIT = logger("audit");
 const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
 const NAME = v.pipe(v.string(), v.maxLength(200));
 const TEXT = v.pipe(v.string(), v.maxLength(8192));
@@ -163,10 +165,17 @@ export function routerRoutes(context: NodeContext): Route[] {
       summary: "For a router that runs alone: ask on behalf of a session",
       body: jsonBody(QUESTION_BODY),
       answers: FOR_ROUTERS,
-      handle: async ({ body }) =>
-        jsonResponse({
-          answer: await requireAttached(context).source.answer(body),
-        }),
+      handle: async ({ body }, { identity: { caller }, from }) => {
+        const answer = await requireAttached(context).source.answer(body);
+        if (body.kind === "verifier" && answer === "") {
+          AUDIT.warning("A router has shown a wrong proof of a password", {
+            caller,
+            from,
+            role: body.user,
+          });
+        }
+        return jsonResponse({ answer });
+      },
     }),
     drain("/v1/router/drain", "Take no new sessions on this node", true),
     drain("/v1/router/resume", "Take sessions on this node again", false),

@@ -234,17 +234,21 @@ function deadlineOf(
   { nowMs }: Dispatcher,
   route: Route,
   request: RouteRequest,
-  { startedAtMs }: RequestState,
+  { startedAtMs, identity }: RequestState,
 ): CallDeadline {
   if (!isMutatingRoute(route)) return NO_CALL_DEADLINE;
   const endMs = startedAtMs + clientTimeoutOf(request);
   // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
   const signal = route.isData ? null : request.signal;
+  const id = idempotencyKeyOf(request);
   return createCallDeadline({
     nowMs,
     endMs,
     signal,
-    id: idempotencyKeyOf(request),
+    // An application must not use up the key of an operator's change.
+    id: id !== null && identity?.right === "keys"
+      ? `${identity.caller} ${id}`
+      : id,
   });
 }
 
