@@ -61,9 +61,12 @@ Deno.test("a link in a directory target leads no write or removal out of it", as
     ) {
       await assertRejects(call, Error, "symbolic link");
     }
-    assertEquals([...Deno.readDirSync(outside)].map(({ name }) => name), [
-      "precious",
-    ]);
+    assertEquals(
+      (await Array.fromAsync(Deno.readDir(outside))).map(({ name }) => name),
+      [
+        "precious",
+      ],
+    );
   } finally {
     await Deno.remove(top, { recursive: true });
   }
