@@ -196,10 +196,13 @@ export class ConnectionTable {
   }
 
   delete(connection: HttpConnection): void {
+    const heldBytes = this.#strangers.weights.get(connection) ?? 0;
     if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
     else if (connection.hasTls) {
+      // One that leaves responses unread leaves more garbage, and counts as several.
+      const count = heldBytes / CONNECTION_BYTES;
       for (const host of [connection.host, ALL_HOSTS]) {
-        this.#departed.set(host, (this.#departed.get(host) ?? 0) + 1);
+        this.#departed.set(host, (this.#departed.get(host) ?? 0) + count);
       }
     }
   }

@@ -117,3 +117,13 @@ Deno.test("an address that begins TLS again and again without a credential must 
   table.closeExpired(1000);
   assertEquals(table.admitHandshake(enter("a")), true);
 });
+
+Deno.test("an address that leaves large responses unread over TLS must wait sooner", () => {
+  const { table, enter } = createTable();
+  for (let count = 0; count < 100; count++) {
+    const connection = Object.assign(enter("a"), { hasTls: true });
+    table.hold(connection, CONNECTION_BYTES);
+    table.delete(connection);
+  }
+  assertEquals(table.admitHandshake(enter("a")), false);
+});
