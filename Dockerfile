@@ -14,7 +14,7 @@ FROM deno AS source
 WORKDIR /src
 COPY . .
 
-# The task lists the program's permissions, and base/deno_flags.ts explains each.
+# The task lists the program's permissions, and base/processes.ts explains each.
 FROM source AS binary
 RUN deno task compile && install -D dist/pgraft /out/pgraft
 

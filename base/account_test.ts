@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { currentUserAndGroup, findAccount, findGroup } from "./account.ts";
+import { currentUserAndGroup, findAccount, findGroup } from "./processes.ts";
 
 Deno.test("findAccount() knows users by name and number, and nobody else", () => {
   const root = findAccount("root");

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import config from "../deno.json" with { type: "json" };
-import { BUNDLE_FLAGS, PERMISSION_FLAGS, V8_FLAGS } from "./deno_flags.ts";
+import { BUNDLE_FLAGS, PERMISSION_FLAGS, V8_FLAGS } from "./processes.ts";
 
 const COMPILE = config.tasks.compile.command.split(" ");
 

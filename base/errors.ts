@@ -7,3 +7,91 @@
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
+
+/** Thrown when the program itself is wrong, never for bad input. */
+export class InvariantError extends Error {
+  override readonly name = "InvariantError";
+}
+
+/**
+ * Asserts an invariant of the program.
+ *
+ * @param condition The invariant.
+ * @param message A sentence fragment that describes the invariant and names the values.
+ * @throws {InvariantError} When `condition` is false.
+ *
+ * @example Usage
+ * ```ts
+ * import { invariant } from "./errors.ts";
+ *
+ * const terms = [1, 2];
+ * invariant(terms.length === 2, `two terms expected, got ${terms.length}`);
+ * ```
+ */
+export function invariant(
+  condition: boolean,
+  message: string,
+): asserts condition {
+  if (!condition) throw new InvariantError(`Invariant broken: ${message}`);
+}
+
+/**
+ * Asserts that `value` is neither null nor undefined.
+ *
+ * @param value A value that an earlier check or the data's structure guarantees.
+ * @param what The value's name, for the error message.
+ * @returns The value, with a non-nullable type.
+ * @throws {InvariantError} When it is absent.
+ */
+export function present<T>(value: T | null | undefined, what: string): T {
+  invariant(value !== null && value !== undefined, `${what} is absent`);
+  return value;
+}
+
+/** Deno's TLS errors have a message but no code. The first pattern that matches counts. */
+const PATTERNS: readonly (readonly [TlsErrorCode, RegExp])[] = [
+  ["unknown_issuer", /UnknownIssuer|BadSignature/],
+  ["ca_as_server", /CaUsedAsEndEntity/],
+  ["expired", /certificate expired|: Expired/],
+  ["not_yet_valid", /not valid yet|NotValidYet/],
+  ["wrong_name", /not valid for name|NotValidForName/],
+  ["wrong_purpose", /extended key usage|InvalidPurpose/],
+  ["invalid_certificate", /invalid peer certificate/],
+  ["client_certificate_required", /fatal alert: CertificateRequired/],
+  [
+    "client_certificate_refused",
+    /fatal alert: (UnknownCA|BadCertificate|CertificateExpired|CertificateUnknown|AccessDenied|DecryptError|UnsupportedCertificate|CertificateRevoked)/,
+  ],
+  ["closed", /close_notify|HandshakeFailure|ProtocolVersion/],
+  ["not_tls", /InvalidContentType|corrupt message|InvalidMessage/],
+  ["unexpected_tls", /invalid HTTP version parsed/],
+];
+
+/** Why a client's TLS connection failed. */
+export type TlsErrorCode =
+  | "unknown_issuer"
+  | "ca_as_server"
+  | "expired"
+  | "not_yet_valid"
+  | "wrong_name"
+  | "wrong_purpose"
+  | "invalid_certificate"
+  | "client_certificate_required"
+  | "client_certificate_refused"
+  | "closed"
+  | "not_tls"
+  | "unexpected_tls";
+
+/**
+ * Classifies a client's TLS error.
+ *
+ * @param error The error thrown by `fetch` or a connection. Its causes count too.
+ * @returns The code; null if it is not a TLS error.
+ */
+export function tlsErrorCodeOf(error: unknown): TlsErrorCode | null {
+  let text = "";
+  for (let at = error; at instanceof Error; at = at.cause) {
+    text += ` ${at.message}`;
+  }
+  return PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
+}

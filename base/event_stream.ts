@@ -1,5 +1,10 @@
 /** The maximum size of an event. */
 const MAX_EVENT_CHARACTERS = 64 * 1024 * 1024;
+/**
+ * The minimum election timeout, in heartbeats. With less, one lost packet would cause an election. Nodes also check
+ * replicated timing changes against it, so all versions must agree on it.
+ */
+export const MIN_HEARTBEATS = 3;
 
 /** A server-sent event. */
 export interface StreamEvent {
@@ -12,7 +17,7 @@ export interface StreamEvent {
 }
 
 /** Options of {@linkcode readEvents}. */
-export interface ReadEventsOptions {
+interface ReadEventsOptions {
   /**
    * Cancels the stream and ends the iteration.
    *

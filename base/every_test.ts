@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { delayToNextTick, every } from "./every.ts";
+import { delayToNextTick, every } from "./wait.ts";
 
 /** A clock with one timer, which a test runs. */
 function createBench(startMs: number): {

@@ -1,4 +1,11 @@
 import { dirname } from "node:path";
+import { currentUserAndGroup } from "./processes.ts";
+
+/** The files that no connection may take: those of Raft's log, the agent, backups and outgoing connections. */
+const RESERVED_FILES = 512;
+const MAX_API_FILES = 4096;
+const MAX_PEER_FILES = 512;
+const MAX_BRIDGE_FILES = 512;
 
 /**
  * Awaits a file operation whose path may be missing.
@@ -114,4 +121,77 @@ export async function writePrivateFile(
   }
   await Deno.rename(draft, path);
   await syncPath(dirname(path));
+}
+
+/** How many files each kind of incoming connection may take. */
+interface FileShares {
+  readonly api: number;
+  readonly peers: number;
+  readonly bridge: number;
+  readonly router: number;
+}
+
+/** Returns this process's limit of open files. Deno has raised it to the hard limit. */
+export function openFileLimit(): number {
+  try {
+    return Number(
+      /^Max open files +(\d+)/m.exec(Deno.readTextFileSync("/proc/self/limits"))
+        ?.[1] ?? Infinity,
+    );
+  } catch {
+    return Infinity;
+  }
+}
+
+/** Divides a limit of open files, so that connections can't take those that the node itself needs. */
+export function shareFiles(limit: number): FileShares {
+  const free = Math.max(limit - RESERVED_FILES, limit / 2);
+  const share = (part: number, max: number): number =>
+    Math.min(Math.floor(free * part), max);
+  const [api, peers, bridge] = [
+    share(1 / 4, MAX_API_FILES),
+    share(1 / 8, MAX_PEER_FILES),
+    share(1 / 8, MAX_BRIDGE_FILES),
+  ];
+  return {
+    api,
+    peers,
+    bridge,
+    router: Math.floor(free) - api - peers - bridge,
+  };
+}
+
+function canEnter(directory: string): boolean {
+  try {
+    Deno.statSync(`${directory}/.`);
+    return true;
+  } catch (error) {
+    return !(error instanceof Deno.errors.PermissionDenied);
+  }
+}
+
+/**
+ * Explains how to make a file readable for this process's user and root only.
+ *
+ * @param path The file that the user cannot read.
+ * @returns The missing permission, and the command that grants it.
+ *
+ * @example Usage
+ * ```ts
+ * import { explainReadPermission } from "./files.ts";
+ *
+ * const words = explainReadPermission("/etc/hostname");
+ * if (!words.includes("chmod 640 /etc/hostname")) throw new Error(words);
+ * ```
+ */
+export function explainReadPermission(path: string): string {
+  const { user, group } = currentUserAndGroup();
+  const parents: string[] = [];
+  for (let at = dirname(path); at !== dirname(at); at = dirname(at)) {
+    parents.unshift(at);
+  }
+  const closed = parents.find((parent) => !canEnter(parent));
+  return closed === undefined
+    ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`
+    : `${user} may not enter ${closed}: chown root:${group} ${closed} && chmod 750 ${closed}, or put the file elsewhere`;
 }

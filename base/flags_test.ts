@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { splitFlag, takeFlagValue } from "./flags.ts";
+import { splitFlag, takeFlagValue } from "./value_types.ts";
 
 Deno.test("a flag's value follows the first = or is the next argument", () => {
   const table = [

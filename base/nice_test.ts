@@ -5,7 +5,7 @@ import {
   resetPriority,
   setNice,
   withNormalPriority,
-} from "./nice.ts";
+} from "./processes.ts";
 
 /** How nice a process is that is started so. */
 function niceOf({ program, args }: CommandLine): number {

@@ -1,3 +1,6 @@
+import { basename, dirname } from "node:path";
+import type { HostPort } from "./address.ts";
+import { messageOf } from "./errors.ts";
 import { type Random, randomBelow, systemRandom } from "./random.ts";
 
 /** The lowest port to allocate. The machine's services use lower ports. */
@@ -7,6 +10,10 @@ export const LOWEST_FREE_PORT = 10_000;
 export const HIGHEST_FREE_PORT = 32_767;
 
 const MAX_TRIES = 1000;
+/** The kernel limits a socket path to 108 bytes, including the terminating zero. */
+const MAX_SOCKET_PATH_BYTES = 107;
+/** The directory with a symlink for each open file descriptor. */
+const OPEN_FILES = "/proc/self/fd";
 
 /** The "bad ports" of the Fetch standard: those of old protocols that a request could be smuggled into. */
 const BLOCKED_PORTS: ReadonlySet<number> = new Set(
@@ -31,7 +38,7 @@ export function isBlockedPort(port: number): boolean {
 }
 
 /** Options of {@linkcode freePorts}. */
-export interface FreePortsOptions {
+interface FreePortsOptions {
   /** Picks the candidates. Other processes may search for ports at the same time. */
   readonly random?: Random;
   /** Ports to skip even if they are free. */
@@ -82,5 +89,110 @@ export function listenIfFree(
   } catch (error) {
     if (error instanceof Deno.errors.AddrInUse) return null;
     throw error;
+  }
+}
+
+/** The result of probing a TCP port. */
+export type PortState =
+  /** The connection was accepted. */
+  | { readonly kind: "listening" }
+  /** The connection was refused: nothing listens on the port. */
+  | { readonly kind: "refused" }
+  /** The probe was inconclusive. */
+  | { readonly kind: "unknown"; readonly why: string };
+
+/**
+ * Opens a TCP connection.
+ *
+ * @param address The server's address.
+ * @param signal Aborts the attempt.
+ * @returns The connection.
+ */
+export async function connectTo(
+  address: HostPort,
+  signal: AbortSignal,
+): Promise<Deno.TcpConn> {
+  const ending = new AbortController();
+  // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
+  // one turn later, when such a connection has been returned.
+  const end = (): void => void setImmediate(() => ending.abort(signal.reason));
+  signal.throwIfAborted();
+  signal.addEventListener("abort", end, { once: true });
+  try {
+    const { host: hostname, port } = address;
+    return await Deno.connect({ hostname, port, signal: ending.signal });
+  } finally {
+    signal.removeEventListener("abort", end);
+  }
+}
+
+/**
+ * Connects and disconnects, to distinguish a dead process from an unresponsive one.
+ *
+ * @param address The address to probe.
+ * @param signal Aborts the probe, with the result `unknown`.
+ * @returns The state of the port.
+ */
+export async function probePort(
+  address: HostPort,
+  signal: AbortSignal,
+): Promise<PortState> {
+  try {
+    const connection = await connectTo(address, signal);
+    connection.close();
+    return { kind: "listening" };
+  } catch (error) {
+    if (error instanceof Deno.errors.ConnectionRefused) {
+      return { kind: "refused" };
+    }
+    return { kind: "unknown", why: messageOf(error) };
+  }
+}
+
+/** A Unix socket path that is within the kernel's length limit. */
+export interface SocketPath extends Disposable {
+  readonly path: string;
+}
+
+/**
+ * Returns a usable path for a Unix socket. A path that is too long is reached through a file descriptor of its
+ * directory, which stays open until the result is disposed of.
+ *
+ * @param path The socket's path. Its directory must exist.
+ * @returns A path that is valid in this process only.
+ *
+ * @example Usage
+ * ```ts
+ * import { openSocketPath } from "./ports.ts";
+ *
+ * using short = openSocketPath("/run/pgraft/api.sock");
+ * if (short.path !== "/run/pgraft/api.sock") throw new Error("It is short enough as it is");
+ * ```
+ */
+export function openSocketPath(path: string): SocketPath {
+  if (new TextEncoder().encode(path).length <= MAX_SOCKET_PATH_BYTES) {
+    return { path, [Symbol.dispose]: () => {} };
+  }
+  const directory = Deno.realPathSync(dirname(path));
+  const held = Deno.openSync(directory, { read: true });
+  for (const { name } of Deno.readDirSync(OPEN_FILES)) {
+    if (targetOf(`${OPEN_FILES}/${name}`) !== directory) continue;
+    return {
+      path: `${OPEN_FILES}/${name}/${basename(path)}`,
+      [Symbol.dispose]: () => held.close(),
+    };
+  }
+  held.close();
+  throw new Error(
+    `The socket ${path} has a path of more than ${MAX_SOCKET_PATH_BYTES} bytes: choose a shorter one`,
+  );
+}
+
+/** Returns null for a closed descriptor, such as the one that was used to list the directory. */
+function targetOf(link: string): string | null {
+  try {
+    return Deno.readLinkSync(link);
+  } catch {
+    return null;
   }
 }

@@ -1,3 +1,4 @@
+import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import {
   freePorts,
   HIGHEST_FREE_PORT,
@@ -5,7 +6,6 @@ import {
   LOWEST_FREE_PORT,
 } from "./ports.ts";
 import type { Random } from "./random.ts";
-import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 
 /** Draws `ports` first, then others. */
 function drawing(...ports: number[]): Random & { readonly left: number[] } {

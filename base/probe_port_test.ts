@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { probePort } from "./probe_port.ts";
+import { probePort } from "./ports.ts";
 
 Deno.test("probePort() tells a port that refuses from one that listens and from no answer", async () => {
   const { signal } = new AbortController();

@@ -1,5 +1,5 @@
-import { parseProcessStat, readProcessStat } from "./process_stat.ts";
 import { assert, assertEquals } from "@std/assert";
+import { parseProcessStat, readProcessStat } from "./processes.ts";
 
 Deno.test("parseProcessStat() counts from behind a name that looks like fields", () => {
   const text =

@@ -1,4 +1,22 @@
 import { existsSync } from "node:fs";
+import { getPriority, setPriority } from "node:os";
+import { messageOf } from "./errors.ts";
+
+/** The default nice value. */
+const NORMAL_NICE = 0;
+/** Field offsets in `struct passwd` and `struct group`. They are the same on all 64-bit Linux systems. */
+const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
+const GROUP_NUMBER = 16;
+const WRITE_AND_ENTER = 0o3;
+/**
+ * The heap settings of a node. V8 reads flags only from the command line, so they are compiled into the binary.
+ *
+ * The young generation is 4 MB instead of 16: most objects of a request are dead by then, and each collection, which
+ * delays all requests, is shorter. The old generation is first collected at 48 MB: a start then needs no full
+ * collection, and a flood can't pile up much garbage.
+ */
+export const V8_FLAGS =
+  "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
 
 /** Lists the PIDs of all processes. */
 export function listPids(): number[] {
@@ -35,3 +53,221 @@ export function sendSignal(pid: number, name: Deno.Signal): void {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
   }
 }
+
+/** Fields of /proc/PID/stat. */
+interface ProcessStat {
+  /** The state, such as `T` for stopped and `Z` for a zombie. */
+  readonly state: string;
+  readonly parent: number;
+  /** The PID of the session leader. */
+  readonly session: number;
+  /** User and system time, in the kernel's ticks. */
+  readonly cpuTicks: number;
+  /** The nice value of the main thread. */
+  readonly nice: number;
+  /** The start time in ticks since boot. Together with the PID it identifies the process. */
+  readonly startTime: string;
+}
+
+/**
+ * Parses /proc/PID/stat.
+ *
+ * @param text The file's text.
+ * @returns The fields.
+ */
+export function parseProcessStat(text: string): ProcessStat {
+  // The command name is in parentheses and may contain any character, so count from the last ")".
+  const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
+  const number = (at: number): number => Number(fields[at]);
+  return {
+    state: fields[0] ?? "",
+    parent: number(1),
+    session: number(3),
+    cpuTicks: number(11) + number(12),
+    nice: number(16),
+    startTime: fields[19] ?? "",
+  };
+}
+
+/**
+ * Reads /proc/PID/stat.
+ *
+ * @param pid The process.
+ * @returns The fields, or null if there is no such process.
+ */
+export function readProcessStat(pid: number): ProcessStat | null {
+  try {
+    return parseProcessStat(Deno.readTextFileSync(`/proc/${pid}/stat`));
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Sets the nice value of one thread. Threads that it starts later inherit the value.
+ *
+ * @param nice From -20 (highest priority) to 19 (lowest).
+ * @param threadId The thread; 0 for the calling thread.
+ * @returns The error message, or null on success.
+ */
+export function setNice(nice: number, threadId = 0): string | null {
+  try {
+    setPriority(threadId, nice);
+    return null;
+  } catch (error) {
+    return messageOf(error);
+  }
+}
+
+/** Resets the calling thread to normal priority if its priority was raised. */
+export function resetPriority(): void {
+  if (getPriority(0) < NORMAL_NICE) setNice(NORMAL_NICE);
+}
+
+/** A program and its arguments. */
+export interface CommandLine {
+  readonly program: string;
+  readonly args: readonly string[];
+}
+
+/**
+ * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread
+ * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
+ *
+ * @param program The program.
+ * @param args Its arguments.
+ * @returns The command line to run instead.
+ * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
+ */
+export function withNormalPriority(
+  program: string,
+  args: readonly string[],
+): CommandLine {
+  const own = getPriority(0);
+  if (own >= NORMAL_NICE) return { program, args };
+  if (program.includes("/")) Deno.statSync(program);
+  return {
+    program: "nice",
+    args: ["-n", String(NORMAL_NICE - own), program, ...args],
+  };
+}
+
+/** A user of the operating system. */
+export interface OsAccount {
+  readonly name: string;
+  readonly uid: number;
+  /** The ID of the user's primary group. */
+  readonly gid: number;
+  readonly home: string;
+}
+
+const SYMBOLS = {
+  getpwnam: { parameters: ["buffer"], result: "pointer" },
+  getpwuid: { parameters: ["u32"], result: "pointer" },
+  getgrnam: { parameters: ["buffer"], result: "pointer" },
+  getgrgid: { parameters: ["u32"], result: "pointer" },
+  access: { parameters: ["buffer", "i32"], result: "i32" },
+} as const;
+
+type LibcSymbols = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
+
+function withLibc<T>(run: (call: LibcSymbols) => T): T {
+  const library = Deno.dlopen("libc.so.6", SYMBOLS);
+  try {
+    return run(library.symbols);
+  } finally {
+    library.close();
+  }
+}
+
+function textAt(view: Deno.UnsafePointerView, offset: number): string {
+  const text = view.getPointer(offset);
+  return text === null ? "" : Deno.UnsafePointerView.getCString(text);
+}
+
+/**
+ * Looks up a user in /etc/passwd or a directory service.
+ *
+ * @param who The user name or uid.
+ * @returns The user; null when there is none.
+ */
+export function findAccount(who: string | number): OsAccount | null {
+  return withLibc((call) => {
+    const found = typeof who === "string"
+      ? call.getpwnam(new TextEncoder().encode(`${who}\0`))
+      : call.getpwuid(who);
+    if (found === null) return null;
+    const view = new Deno.UnsafePointerView(found);
+    return {
+      name: textAt(view, FIELDS.name),
+      uid: view.getUint32(FIELDS.uid),
+      gid: view.getUint32(FIELDS.gid),
+      home: textAt(view, FIELDS.home),
+    };
+  });
+}
+
+/**
+ * Looks up a group in /etc/group or a directory service.
+ *
+ * @param name The group name.
+ * @returns The gid, or null if there is no such group.
+ */
+export function findGroup(name: string): number | null {
+  return withLibc((call) => {
+    const found = call.getgrnam(new TextEncoder().encode(`${name}\0`));
+    return found === null
+      ? null
+      : new Deno.UnsafePointerView(found).getUint32(GROUP_NUMBER);
+  });
+}
+
+/** Returns the names of this process's user and group, or their IDs if they have no names. */
+export function currentUserAndGroup(): {
+  readonly user: string;
+  readonly group: string;
+} {
+  const [uid, gid] = [Deno.uid() ?? 0, Deno.gid() ?? 0];
+  const group = withLibc((call) => {
+    const found = call.getgrgid(gid);
+    return found === null
+      ? String(gid)
+      : textAt(new Deno.UnsafePointerView(found), FIELDS.name);
+  });
+  return { user: findAccount(uid)?.name ?? String(uid), group };
+}
+
+/**
+ * Returns whether this process may create and rename files in a directory. It asks the kernel: Deno's `access()` knows
+ * neither groups nor read-only mounts.
+ */
+export function canChange(directory: string): boolean {
+  const path = new TextEncoder().encode(`${directory}\0`);
+  return withLibc((call) => call.access(path, WRITE_AND_ENTER) === 0);
+}
+
+/**
+ * What the program may do. Deno opens /proc only to a program that has all eight permissions without any limit, and a
+ * node needs /proc to find and fence PostgreSQL's processes. So none can be narrowed, and the sandbox is that of the
+ * systemd unit or the container.
+ */
+export const PERMISSION_FLAGS: readonly string[] = [
+  "--allow-read", // The configuration, the data and /proc.
+  "--allow-write", // The data, sockets and logs.
+  "--allow-net", // Peers, the API, the router and PostgreSQL.
+  "--allow-env", // Settings, and the environment of PostgreSQL's programs.
+  "--allow-run", // PostgreSQL's programs, the guard, hooks and signals.
+  "--allow-ffi", // The C library: the router's sockets, and dropping root.
+  "--allow-sys", // The user, network interfaces, free space and priority.
+  "--allow-import", // Only for /proc: the program imports nothing from the network.
+];
+
+/** The flags of `deno run` for the bundle. It loads no other code, and ignores any deno.json or package.json near it. */
+export const BUNDLE_FLAGS: readonly string[] = [
+  "--no-config",
+  "--no-remote",
+  "--no-npm",
+  "--unstable-no-legacy-abort",
+  V8_FLAGS,
+  ...PERMISSION_FLAGS,
+];

@@ -1,5 +1,5 @@
 import { assertEquals, assertStrictEquals } from "@std/assert";
-import { createSlab } from "./slab.ts";
+import { createSlab } from "./bytes.ts";
 
 Deno.test("a slab cuts pieces of zeros that share a buffer and do not overlap", () => {
   const slab = createSlab();

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { openSocketPath } from "./socket_path.ts";
+import { openSocketPath } from "./ports.ts";
 
 Deno.test("a socket below a path that is too long for the kernel is listened at and reached", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-socket-" });

@@ -19,7 +19,7 @@ const DURATION_UNITS_MS: Readonly<Record<DurationUnit, number>> = {
 };
 
 /** Options of {@linkcode parseDurationMs}. */
-export interface ParseDurationOptions {
+interface ParseDurationOptions {
   /**
    * The unit of a number without a suffix.
    *

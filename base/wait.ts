@@ -1,4 +1,7 @@
-import type { Clock } from "./clock.ts";
+import type { Clock, Timer } from "./clock.ts";
+
+/** A timer may run a fraction of a millisecond early. */
+const EARLY_MS = 1;
 
 /** The limits of a wait. */
 export interface WaitLimits {
@@ -140,4 +143,321 @@ function atLimit(
   signal?.addEventListener("abort", end);
   if (signal?.aborted) end();
   return cancel;
+}
+
+/** Wakes one loop that sleeps. */
+export interface Waker {
+  /** Ends the current sleep. If the loop is awake, its next sleep returns at once. */
+  wake(): void;
+  /** Resolves at the next wake, or after the timeout if there is one. */
+  sleep(timeoutMs?: number): Promise<void>;
+  isSleeping(): boolean;
+}
+
+/**
+ * Creates a waker.
+ *
+ * @param clock The time source.
+ */
+export function createWaker(clock: Clock): Waker {
+  let isWoken = false;
+  let endSleep: (() => void) | null = null;
+  return {
+    wake(): void {
+      isWoken = true;
+      endSleep?.();
+    },
+    async sleep(timeoutMs): Promise<void> {
+      if (!isWoken) {
+        const { promise, resolve } = Promise.withResolvers<void>();
+        const timer = timeoutMs === undefined
+          ? null
+          : clock.after(timeoutMs, resolve);
+        endSleep = resolve;
+        await promise;
+        endSleep = null;
+        timer?.cancel();
+      }
+      isWoken = false;
+    },
+    isSleeping: () => endSleep !== null,
+  };
+}
+
+/**
+ * Returns the delay before the next try. It doubles with each failure.
+ *
+ * @param failures How many tries in a row have failed; at least 1.
+ * @param bounds The delay after the first failure, and the longest delay.
+ *
+ * @example Usage
+ * ```ts
+ * import { assertEquals } from "@std/assert";
+ * import { backoffMs } from "./wait.ts";
+ *
+ * const delays = [1, 2, 3, 5000].map((count) => backoffMs(count, { firstMs: 50, maxMs: 150 }));
+ * assertEquals(delays, [50, 100, 150, 150]);
+ * ```
+ */
+export function backoffMs(
+  failures: number,
+  { firstMs, maxMs }: { readonly firstMs: number; readonly maxMs: number },
+): number {
+  return Math.min(firstMs * 2 ** Math.max(0, failures - 1), maxMs);
+}
+
+/**
+ * Returns the delay until the next multiple of a period.
+ *
+ * Waking an idle process costs more than most periodic tasks do. So every task runs at multiples of its period, and
+ * tasks whose periods divide each other share a wake-up.
+ *
+ * @param nowMs The time.
+ * @param periodMs The period.
+ * @returns A positive delay of at most one period plus `EARLY_MS`.
+ *
+ * @example Usage
+ * ```ts
+ * import { delayToNextTick } from "./wait.ts";
+ *
+ * if (delayToNextTick(1020, 250) !== 230) throw new Error("1250 is next");
+ * if (delayToNextTick(1249.5, 250) !== 250.5) throw new Error("1250 has been");
+ * ```
+ */
+export function delayToNextTick(nowMs: number, periodMs: number): number {
+  const begun = Math.floor((nowMs + EARLY_MS) / periodMs);
+  return (begun + 1) * periodMs - nowMs;
+}
+
+/**
+ * Calls a function periodically until the timer is cancelled.
+ *
+ * @param clock The time source.
+ * @param periodMs The period. The first call is at its next multiple.
+ * @param run The function to call.
+ */
+export function every(
+  clock: Clock,
+  periodMs: number,
+  run: () => void,
+): Timer {
+  let timer = arm();
+
+  function arm(): Timer {
+    return clock.after(delayToNextTick(clock.nowMs(), periodMs), () => {
+      timer = arm();
+      run();
+    });
+  }
+
+  return { cancel: () => timer.cancel() };
+}
+
+/** A set of background promises that their owner awaits at shutdown. */
+export interface Tasks {
+  /** Tracks a promise. A rejection is a bug, so it stays unhandled. */
+  own(task: Promise<void>): void;
+  /** Returns the number of running tasks. */
+  count(): number;
+  /** Resolves when all have ended. */
+  settled(): Promise<void>;
+}
+
+/**
+ * Creates an empty task set.
+ *
+ * @returns The set.
+ */
+export function createTasks(): Tasks {
+  const running = new Set<Promise<void>>();
+  return {
+    own: (task) => {
+      const owned = task.finally(() => running.delete(owned));
+      running.add(owned);
+    },
+    count: () => running.size,
+    settled: async () => {
+      while (running.size > 0) await Promise.all(running);
+    },
+  };
+}
+
+/**
+ * Lets callers share the result of a costly function. A failure is shared too, so that callers can't hammer what fails.
+ *
+ * @param run The function. It never runs twice at the same time.
+ * @param options The time source, and how long a result is reused after it came.
+ *
+ * @example Usage
+ * ```ts
+ * import { shareResult } from "./wait.ts";
+ *
+ * let runs = 0;
+ * const count = shareResult(() => Promise.resolve(++runs), { nowMs: () => 0, forMs: 1000 });
+ * await count();
+ * if (await count() !== 1) throw new Error("The first result is reused");
+ * ```
+ */
+export function shareResult<T>(
+  run: () => Promise<T>,
+  { nowMs, forMs }: { readonly nowMs: () => number; readonly forMs: number },
+): () => Promise<T> {
+  let result: Promise<T> | null = null;
+  let dueAtMs = 0;
+  return () => {
+    if (result !== null && nowMs() < dueAtMs) return result;
+    dueAtMs = Infinity;
+    result = run().finally(() => dueAtMs = nowMs() + forMs);
+    return result;
+  };
+}
+
+/**
+ * Runs a function for each item, some at a time. After a failure it starts no more, and rejects once all that have
+ * started have ended.
+ *
+ * @param items They are taken only when there is room.
+ * @param limit How many run at a time.
+ * @param run The work for one item.
+ */
+export async function forEachInParallel<T>(
+  items: Iterable<T> | AsyncIterable<T>,
+  limit: number,
+  run: (item: T) => Promise<unknown>,
+): Promise<void> {
+  const running = new Set<Promise<unknown>>();
+  const errors: unknown[] = [];
+  try {
+    for await (const item of items) {
+      if (errors.length > 0) break;
+      const work: Promise<unknown> = run(item).catch((error) =>
+        errors.push(error)
+      ).finally(() => running.delete(work));
+      running.add(work);
+      if (running.size >= limit) await Promise.race(running);
+    }
+  } finally {
+    await Promise.all(running);
+  }
+  if (errors.length > 0) throw errors[0];
+}
+
+/** The whole numbers from `first` up to, and without, `end`. */
+export function* numbersBetween(first: number, end: number): Generator<number> {
+  for (let number = first; number < end; number++) yield number;
+}
+
+/** The deadline of one operation, created by {@linkcode Deadlines}. */
+interface Deadline {
+  /** Marks the operation as finished, so that the deadline does not expire. */
+  met(): void;
+}
+
+/** Deadlines that have the same timeout and share one timer. */
+export interface Deadlines {
+  readonly timeoutMs: number;
+  /** Starts a deadline. `expire` is called once, unless the deadline is met first. */
+  begin(expire: () => void): Deadline;
+  /** Cancels the timer and all pending deadlines. */
+  stop(): void;
+}
+
+/**
+ * Creates a queue of deadlines that are cheap to start and to meet.
+ *
+ * Setting and clearing a timer for each request takes a tenth of the request's time. Here one timer fires at the
+ * oldest deadline, met or not, and expires those that are overdue.
+ *
+ * @param clock The time source.
+ * @param timeoutMs The timeout of each deadline.
+ * @returns An empty queue.
+ *
+ * @example Usage
+ * ```ts no-assert
+ * import { createDeadlines } from "./wait.ts";
+ * import { systemClock } from "./clock.ts";
+ *
+ * const deadlines = createDeadlines(systemClock(), 1000);
+ * const deadline = deadlines.begin(() => console.log("too late"));
+ * deadline.met();
+ * deadlines.stop();
+ * ```
+ */
+export function createDeadlines(clock: Clock, timeoutMs: number): Deadlines {
+  const ring = createRing();
+  let timer: Timer | null = null;
+  let stopped = false;
+
+  function look(): void {
+    timer = null;
+    const nowMs = clock.nowMs();
+    for (let oldest = ring.after; oldest.open !== null; oldest = ring.after) {
+      const leftMs = oldest.open.endsAtMs - nowMs;
+      if (leftMs > 0) {
+        timer = clock.after(Math.ceil(leftMs), look);
+        return;
+      }
+      const { expire } = oldest.open;
+      unlink(oldest);
+      expire();
+    }
+  }
+
+  return {
+    timeoutMs,
+    begin(expire): Deadline {
+      if (stopped) return { met: () => {} };
+      const link = appendLink(ring, {
+        endsAtMs: clock.nowMs() + timeoutMs,
+        expire,
+      });
+      timer ??= clock.after(timeoutMs, look);
+      return { met: () => unlink(link) };
+    },
+    stop(): void {
+      stopped = true;
+      timer?.cancel();
+      timer = null;
+      while (ring.after.open !== null) unlink(ring.after);
+    },
+  };
+}
+
+/** A deadline that is not met yet. */
+interface PendingDeadline {
+  readonly endsAtMs: number;
+  readonly expire: () => void;
+}
+
+/**
+ * Pending deadlines form a circular list with one sentinel link, in order of expiry. A `Set` would have the garbage
+ * collection cost that {@linkcode createSequenceMap} describes for maps.
+ */
+interface Link {
+  open: PendingDeadline | null;
+  before: Link;
+  after: Link;
+}
+
+function createRing(): Link {
+  const ring = { open: null } as Link;
+  ring.before = ring;
+  ring.after = ring;
+  return ring;
+}
+
+function appendLink(ring: Link, open: PendingDeadline): Link {
+  const link: Link = { open, before: ring.before, after: ring };
+  ring.before.after = link;
+  ring.before = link;
+  return link;
+}
+
+/** Removes a link and clears its pointers, so that a removed link does not keep its successors in memory. */
+function unlink(link: Link): void {
+  link.before.after = link.after;
+  link.after.before = link.before;
+  link.before = link;
+  link.after = link;
+  link.open = null;
 }

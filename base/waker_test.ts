@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "./clock.ts";
-import { createWaker } from "./waker.ts";
+import { createWaker } from "./wait.ts";
 
 Deno.test("a waker keeps one wake for the next sleep", async () => {
   const waker = createWaker(systemClock());

@@ -1,19 +1,24 @@
 import { messageOf } from "../base/mod.ts";
-import type { SettingTexts } from "../server/config/mod.ts";
-import { type CliCommand, defineCommand } from "./command.ts";
-import { confirmAction, YES_OPTION } from "./ctl/confirmation.ts";
-import { CommandFailure, EXIT } from "./exit_codes.ts";
-import type { Io } from "./io.ts";
-import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
+import type { SettingTexts } from "../server/platform/config/report.ts";
 import {
+  type CliCommand,
+  defineCommand,
   flagOption,
   type OptionValues,
   restArguments,
+  textType,
   valueOption,
-} from "./options.ts";
-import { escapeLine, escapeLines } from "./style.ts";
-import { textType } from "./text_types.ts";
-import { VERSION } from "./version.ts";
+} from "./command.ts";
+import { confirmAction, YES_OPTION } from "./ctl/change.ts";
+import { VERSION } from "./help.ts";
+import {
+  CommandFailure,
+  escapeLine,
+  escapeLines,
+  EXIT,
+  type Io,
+} from "./io.ts";
+import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const OPTIONS = {
   dryRun: flagOption({
@@ -44,7 +49,7 @@ async function adopt(
   io: Io,
   signal: AbortSignal,
 ): Promise<string> {
-  const { createTakeover } = await import("../server/adopt/mod.ts");
+  const { createTakeover } = await import("../server/compat/adopt/takeover.ts");
   const say = (line: string): Promise<void> =>
     io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`)
       .catch(() => {});
@@ -156,7 +161,7 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
         EXIT.usage,
       );
     }
-    const { answerStep } = await import("../server/adopt/mod.ts");
+    const { answerStep } = await import("../server/compat/adopt/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
     await io.out(`\n${await answerStep(request, VERSION)}\n`);
     return EXIT.ok;

@@ -1,17 +1,18 @@
-import { RESTORE_COMMAND } from "./restore.ts";
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
-import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
+import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { CTL_COMMANDS } from "./ctl/commands.ts";
 import { DEMO_COMMAND } from "./demo/demo.ts";
 import { GENERAL_COMMANDS } from "./general.ts";
-import { IMPORT_COMMAND } from "./import.ts";
-import { INIT_COMMAND } from "./init/init.ts";
-import { LOCAL_COMMANDS } from "./local_commands.ts";
-import { RECOVER_COMMAND } from "./recover.ts";
-import { STAND_COMMAND } from "./stand_command.ts";
-import { SERVE_COMMAND } from "./serve.ts";
-import { ROUTER_COMMAND } from "./router.ts";
+import { INIT_COMMAND } from "./init.ts";
+import {
+  IMPORT_COMMAND,
+  LOCAL_COMMANDS,
+  RECOVER_COMMAND,
+} from "./local_commands.ts";
+import { RESTORE_COMMAND } from "./restore.ts";
+import { ROUTER_COMMAND, SERVE_COMMAND } from "./serve.ts";
+import { STAND_COMMAND } from "./stand/command.ts";
 
 /** The table of commands, which parsing, help, completions and tests share. */
 export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [

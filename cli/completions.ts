@@ -1,7 +1,11 @@
 import type { ValueCompletion } from "../base/mod.ts";
-import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
-import { longOptionName } from "./options.ts";
-import { listCommands, optionsAt, splitCommandPath } from "./tree.ts";
+import {
+  type CliCommand,
+  type CommandGroup,
+  type CommandNode,
+  longOptionName,
+} from "./command.ts";
+import { listCommands, optionsAt, splitCommandPath } from "./parse.ts";
 
 /** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;

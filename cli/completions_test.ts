@@ -1,9 +1,9 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
+import { longOptionName } from "./command.ts";
 import { CLI_COMMANDS } from "./commands.ts";
 import { completionScript, SHELLS } from "./completions.ts";
-import { longOptionName } from "./options.ts";
-import { buildCommandTree, listCommands, splitCommandPath } from "./tree.ts";
+import { buildCommandTree, listCommands, splitCommandPath } from "./parse.ts";
 
 const ROOT = buildCommandTree(CLI_COMMANDS);
 

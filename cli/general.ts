@@ -1,12 +1,17 @@
 import { findNearestWord } from "../base/mod.ts";
-import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
+import {
+  choiceType,
+  type CliCommand,
+  type CliContext,
+  defineCommand,
+  quoteInput,
+  requiredArgument,
+  restArguments,
+} from "./command.ts";
 import { completionScript, SHELLS } from "./completions.ts";
-import { EXIT } from "./exit_codes.ts";
-import { fullHelp, usageError } from "./help.ts";
-import { quoteInput, requiredArgument, restArguments } from "./options.ts";
-import { choiceType } from "./text_types.ts";
-import { findCommand, listCommands } from "./tree.ts";
-import { versionText } from "./version.ts";
+import { fullHelp, usageError, versionText } from "./help.ts";
+import { EXIT } from "./io.ts";
+import { findCommand, listCommands } from "./parse.ts";
 
 async function help(
   words: readonly string[],

@@ -1,13 +1,23 @@
-import type { CliCommand, CommandGroup, CommandNode } from "./command.ts";
-import { longOptionName, type OptionSpec } from "./options.ts";
-import { createPaint, wrapText } from "./style.ts";
-import { optionsAt } from "./tree.ts";
+import manifest from "../deno.json" with { type: "json" };
+import {
+  type CliCommand,
+  type CommandGroup,
+  type CommandNode,
+  longOptionName,
+  type OptionSpec,
+} from "./command.ts";
+import { createPaint, wrapText } from "./io.ts";
+import { optionsAt } from "./parse.ts";
 
 /** The maximum line length of help text. */
 export const HELP_WIDTH = 100;
 const INDENT = "  ";
 /** The column at which descriptions start. */
 const WORDS_WIDTH = 30;
+const HELP_PAIR: Pair = ["-h, --help", "Print this help"];
+const VERSION_PAIR: Pair = ["-V, --version", "Print the version"];
+/** The version of pgraft. */
+export const VERSION: string = manifest.version;
 
 type Paint = ReturnType<typeof createPaint>;
 /** A term and its description. */
@@ -54,9 +64,6 @@ function optionPair(key: string, spec: OptionSpec<unknown>): Pair {
     spec.help + (notes.length === 0 ? "" : ` (${notes.join("; ")})`),
   ];
 }
-
-const HELP_PAIR: Pair = ["-h, --help", "Print this help"];
-const VERSION_PAIR: Pair = ["-V, --version", "Print the version"];
 
 /** Lists a command's own options separately from those inherited from its groups. */
 function optionSections(node: CommandNode, paint: Paint): string[] {
@@ -190,4 +197,14 @@ export function shortHelp(node: CommandNode, color: boolean): string {
  */
 export function usageError(node: CommandNode, message: string): string {
   return `pgraft: ${message}\n  Help: ${fullName(node.row)} --help\n`;
+}
+
+/**
+ * Formats the versions of pgraft and Deno, and the platform.
+ *
+ * @returns The text, with a line feed at its end.
+ */
+export function versionText(): string {
+  const { os, arch } = Deno.build;
+  return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
 }

@@ -1,14 +1,14 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
+import { longOptionName } from "./command.ts";
 import { CLI_COMMANDS } from "./commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
-import { longOptionName } from "./options.ts";
 import {
   buildCommandTree,
   findCommand,
   listCommands,
   splitCommandPath,
-} from "./tree.ts";
+} from "./parse.ts";
 
 const ROOT = buildCommandTree(CLI_COMMANDS);
 

@@ -1,8 +1,12 @@
+import { styleText } from "node:util";
 import { writeAll } from "../base/mod.ts";
-import { CommandFailure, EXIT } from "./exit_codes.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
 const MAX_INPUT_BYTES = 64 * 1024 * 1024;
+/** The longest line that a terminal delivers. */
+const MAX_LINE_BYTES = 4096;
+/** Control characters, line separators and bidirectional overrides. */
+const CONTROLS = /[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069]/gu;
 
 /** The process's I/O and environment. Tests inject a fake. */
 export interface Io {
@@ -71,9 +75,6 @@ async function readInputFrom(
   );
 }
 
-/** The longest line that a terminal delivers. */
-const MAX_LINE_BYTES = 4096;
-
 /** One read is enough, because a terminal delivers whole lines. */
 async function readLine(): Promise<string | null> {
   const buffer = new Uint8Array(MAX_LINE_BYTES);
@@ -118,4 +119,124 @@ export function systemIo(): Io {
     isRoot: Deno.uid() === 0,
     now: () => new Date(),
   };
+}
+
+/** A terminal text style. */
+export type TextStyle = Parameters<typeof styleText>[0];
+
+/** Applies a style to text if colour is enabled. */
+export type Paint = (style: TextStyle, text: string) => string;
+
+/**
+ * Creates a function that styles text, or returns it unchanged if colour is off.
+ *
+ * @param color Whether to colour.
+ * @returns The function.
+ */
+export function createPaint(color: boolean): Paint {
+  return (style, text) =>
+    // Whether the stream is a terminal has been decided by the caller.
+    color ? styleText(style, text, { validateStream: false }) : text;
+}
+
+function escaped(character: string): string {
+  const code = (character.codePointAt(0) ?? 0).toString(16).padStart(4, "0");
+  return `\\u${code}`;
+}
+
+/**
+ * Makes untrusted text safe to print on a terminal.
+ *
+ * @param text The text.
+ * @returns The text with control characters escaped, including line feeds and tabs.
+ */
+export function escapeLine(text: string): string {
+  return text.replaceAll(CONTROLS, escaped);
+}
+
+/**
+ * Like {@linkcode escapeLine}, for multi-line text.
+ *
+ * @param text The text.
+ * @returns The text with control characters escaped, except line feeds and tabs.
+ */
+export function escapeLines(text: string): string {
+  return text.replaceAll(
+    CONTROLS,
+    (character) => /[\n\t]/.test(character) ? character : escaped(character),
+  );
+}
+
+/**
+ * Breaks text into lines at spaces.
+ *
+ * @param text The text. Its indentation is repeated on each line.
+ * @param width The maximum line length.
+ * @returns The lines.
+ */
+export function wrapText(text: string, width: number): string[] {
+  if (text.length <= width) return [text.trimEnd()];
+  const indent = /^ */.exec(text)?.[0] ?? "";
+  const lines: string[] = [];
+  let line = "";
+  for (const word of text.trim().split(/ +/)) {
+    const longer = line === "" ? indent + word : `${line} ${word}`;
+    if (longer.length <= width || line === "") {
+      line = longer;
+      continue;
+    }
+    lines.push(line);
+    line = indent + word;
+  }
+  return [...lines, line.trimEnd()];
+}
+
+/** The exit codes of pgraft's commands. */
+export const EXIT = {
+  /** Success. */
+  ok: 0,
+  /** The command failed or was refused. */
+  failure: 1,
+  /** The command line or the configuration is wrong; nothing was tried. */
+  usage: 2,
+  /** No leader or no quorum; nothing happened. */
+  noLeader: 3,
+  /** The command timed out, or its outcome is unknown. */
+  unknown: 4,
+  /** Ctrl-C. */
+  interrupted: 130,
+  /** The reader closed the output pipe. A shell reports the same code for SIGPIPE. */
+  brokenPipe: 141,
+} as const;
+
+/** Failures that ramctrl has exit codes for. */
+export type FailureKind = "not_found" | "unreachable" | "denied";
+
+/** Thrown when a command fails. `main` prints the message and returns the exit code. */
+export class CommandFailure extends Error {
+  override readonly name = "CommandFailure";
+  /** The exit code. */
+  readonly exitCode: number;
+  /** Advice for the user, printed line by line below the message. */
+  readonly hints: readonly string[];
+  /** What kind of failure it is, where that is known. */
+  readonly kind: FailureKind | null;
+
+  /**
+   * @param message What went wrong.
+   * @param exitCode One of {@linkcode EXIT}.
+   * @param hints Advice for the user.
+   * @param kind What kind of failure it is.
+   */
+  constructor(
+    message: string,
+    exitCode: number,
+    hints: readonly string[] = [],
+    kind: FailureKind | null = null,
+  ) {
+    super(message);
+    this.exitCode = exitCode;
+    this.hints = hints;
+    this.kind = kind;
+  }
 }

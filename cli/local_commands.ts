@@ -1,12 +1,25 @@
 import { messageOf } from "../base/mod.ts";
-import { type CliCommand, defineCommand } from "./command.ts";
-import { confirmAction, YES_OPTION } from "./ctl/confirmation.ts";
-import { EXIT } from "./exit_codes.ts";
-import type { Io } from "./io.ts";
-import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
-import { flagOption, requiredOption, restArguments } from "./options.ts";
-import { escapeLines } from "./style.ts";
-import { textType } from "./text_types.ts";
+import {
+  type CliCommand,
+  type CliContext,
+  defineCommand,
+  FILE_TYPE,
+  flagOption,
+  listOption,
+  requiredArgument,
+  requiredOption,
+  restArguments,
+  textType,
+} from "./command.ts";
+import { confirmAction, YES_OPTION } from "./ctl/change.ts";
+import { NODE_ID_TYPE } from "./ctl/session.ts";
+import { CommandFailure, escapeLines, EXIT, type Io } from "./io.ts";
+import {
+  loadLocalConfig,
+  NODE_FLAGS,
+  readWrittenFlags,
+  WRITTEN_FLAGS,
+} from "./node_flags.ts";
 
 const NODE_ARGUMENTS = {
   args: {
@@ -14,11 +27,6 @@ const NODE_ARGUMENTS = {
   },
   ownFlags: NODE_FLAGS,
 };
-
-async function printResult(io: Io, lines: readonly string[]): Promise<number> {
-  await io.out(`${escapeLines(lines.join("\n"))}\n`);
-  return EXIT.ok;
-}
 
 const STOP: CliCommand = defineCommand({
   path: "stop",
@@ -155,3 +163,159 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
   WIPE,
   UPGRADE,
 ];
+
+async function printResult(io: Io, lines: readonly string[]): Promise<number> {
+  await io.out(`${escapeLines(lines.join("\n"))}\n`);
+  return EXIT.ok;
+}
+
+/** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
+async function askForLost(
+  io: Io,
+  lost: readonly number[],
+): Promise<number[] | null> {
+  if (!io.inIsTerminal) return null;
+  await io.err(
+    `Type the numbers of the nodes that are off for good (${
+      lost.join(", ")
+    }): `,
+  );
+  const answer = await io.readLine();
+  const words = (answer ?? "").split(/[\s,]+/).filter((word) => word !== "");
+  return words.length === 0 ? null : words.map(Number);
+}
+
+async function recover(
+  given: readonly number[],
+  args: readonly string[],
+  context: CliContext,
+): Promise<number> {
+  const { io } = context;
+  const config = await loadLocalConfig(context, args);
+  const { openQuorumRecovery } = await import("../server/mod.ts");
+  let done: string;
+  try {
+    await using recovery = await openQuorumRecovery(config);
+    const { lines, lost } = recovery;
+    await io.err(
+      `${escapeLines(lines.join("\n"))}\n` +
+        "If they ever start again with their old data, they can open a second primary: docs/operations.md says how to bar them\n",
+    );
+    const named = given.length > 0 ? given : await askForLost(io, lost);
+    if (named === null || !recovery.isLost(named)) {
+      await io.err(
+        `Nothing was done. To go on, name all nodes that are off for good: --lost ${
+          lost.join(",")
+        }\n`,
+      );
+      return named === null ? EXIT.usage : EXIT.failure;
+    }
+    const { secret } = await recovery.commit();
+    const next = recovery.wasRunning ? "this node" : "start this node, and it";
+    done =
+      `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
+  } catch (error) {
+    await io.err(`Nothing was done. ${messageOf(error)}\n`);
+    return EXIT.failure;
+  }
+  await io.out(done);
+  return EXIT.ok;
+}
+
+/** `pgraft recover`. */
+export const RECOVER_COMMAND: CliCommand = defineCommand({
+  path: "recover",
+  summary: "Go on with one node when the majority is lost for good",
+  about: [
+    "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
+    "The node is then the only member of its cluster; pgraft rejoin brings the others back.",
+  ],
+  examples: [
+    {
+      line: "pgraft recover --config /etc/pgraft/pgraft.conf",
+      does: "Show what this node has, and ask which nodes are off for good",
+    },
+    {
+      line: "pgraft recover --lost 2,3",
+      does:
+        "Skip the prompt: nodes 2 and 3 never start again with their old data",
+    },
+  ],
+  options: {
+    lost: listOption(NODE_ID_TYPE, {
+      help: "The nodes that are off for good: all others",
+      fallback: "asked for",
+    }),
+  },
+  args: {
+    settings: restArguments("SETTING", "The settings of this node, as flags"),
+  },
+  ownFlags: NODE_FLAGS,
+  run: ({ options, args }, context) =>
+    recover(options.lost, args.settings, context),
+});
+
+function isPatronis(path: string, text: string): boolean {
+  return /\.ya?ml$/.test(path) || /^(scope|restapi|postgresql):/m.test(text);
+}
+
+/** `pgraft import`. */
+export const IMPORT_COMMAND: CliCommand = defineCommand({
+  path: "import",
+  summary: "Translate a file of Patroni, ramd or the old extension",
+  about: [
+    "It prints a pgraft.conf. Comments at its end name each thing that has no equal, and what is still missing. " +
+    "For a Patroni cluster that runs, pgraft adopt does this and the rest.",
+  ],
+  examples: [
+    {
+      line: "pgraft import patroni.yml --node-id 1",
+      does: "Translate Patroni's file, and add a setting",
+    },
+    { line: "pgraft import ramd.conf", does: "Translate ramd's file" },
+  ],
+  options: {},
+  args: {
+    file: requiredArgument(
+      FILE_TYPE,
+      "A patroni.yml, a ramd.conf or the old extension's pgraft.conf",
+    ),
+    settings: restArguments(
+      "SETTING",
+      "Further settings, as flags after the file",
+    ),
+  },
+  ownFlags: WRITTEN_FLAGS,
+  run: async ({ args: { file, settings } }, { io }) => {
+    if (file.startsWith("-")) {
+      throw new CommandFailure(
+        "Name the file first, then the settings",
+        EXIT.usage,
+      );
+    }
+    const given = { settings: readWrittenFlags(settings), notes: [] };
+    const text = new TextDecoder().decode(
+      await io.readFile(file).catch((error) => {
+        throw new CommandFailure(
+          `${file} cannot be read: ${messageOf(error)}`,
+          EXIT.usage,
+        );
+      }),
+    );
+    const server = await import("../server/compat/import.ts");
+    const found = isPatronis(file, text)
+      ? server.importPatroni(server.parsePatroniFile(text, file))
+      : server.importRam(server.parseRamFile(text, file));
+    const imported = server.mergeImported(found, given);
+    const gaps = await server.listImportGaps(imported);
+    await io.out(server.formatImported(imported, gaps));
+    const lines = [
+      `Settings: ${
+        Object.keys(imported.settings).length
+      }. Not carried over: ${imported.notes.length}, listed at the end.`,
+      ...gaps.map((gap) => `To do: ${gap}`),
+    ];
+    await io.err(`${escapeLines(lines.join("\n"))}\n`);
+    return EXIT.ok;
+  },
+});

@@ -1,19 +1,30 @@
-import { isRamctrl, parseRamctrlLine, ramctrlExitCode } from "./ramctrl.ts";
-import { messageOf } from "../base/mod.ts";
+import { basename } from "node:path";
+import { messageOf, readCommandLine } from "../base/mod.ts";
+import type { CommandNode } from "./command.ts";
 import { CLI_COMMANDS } from "./commands.ts";
-import { CommandFailure, EXIT } from "./exit_codes.ts";
-import { fullHelp, shortHelp, usageError } from "./help.ts";
-import type { Io } from "./io.ts";
-import { parseCommandLine } from "./parse.ts";
-import { type Invocation, resolveInvocation } from "./program_name.ts";
-import { escapeLine } from "./style.ts";
-import { buildCommandTree } from "./tree.ts";
-import { versionText } from "./version.ts";
+import { fullHelp, shortHelp, usageError, versionText } from "./help.ts";
+import {
+  CommandFailure,
+  escapeLine,
+  EXIT,
+  type FailureKind,
+  type Io,
+} from "./io.ts";
+import {
+  buildCommandTree,
+  parseCommandLine,
+  type ParsedCommandLine,
+} from "./parse.ts";
+
+/** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
+const NAME_FLAG = "--program-name=";
+/** ramctrl takes these with every command. Leaving them out is harmless, which is not true of `--dry-run`. */
+const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
 
 async function runLine({ program, args }: Invocation, io: Io): Promise<number> {
   const root = buildCommandTree(CLI_COMMANDS);
   if (program === "ramd") {
-    const { runRamd } = await import("./ramd/ramd.ts");
+    const { runRamd } = await import("./ramd.ts");
     return await runRamd(args, { io, root });
   }
   const parse = isRamctrl(args) ? parseRamctrlLine : parseCommandLine;
@@ -79,4 +90,96 @@ export async function main(
       error instanceof CommandFailure ? error.kind : null,
     );
   }
+}
+
+/** What a command line means under the name that the program was called by. */
+interface Invocation {
+  readonly program: "pgraft" | "ramd";
+  readonly args: readonly string[];
+}
+
+/**
+ * Tells the names `ramd` and `ramctrl` from all others.
+ *
+ * @param calledAs The first word of the process's command line.
+ * @param words The arguments.
+ */
+export function resolveInvocation(
+  calledAs: string,
+  words: readonly string[],
+): Invocation {
+  const [first = "", ...rest] = words;
+  const [name, args] = first.startsWith(NAME_FLAG)
+    ? [first.slice(NAME_FLAG.length), rest]
+    : [basename(calledAs), words];
+  if (name === "ramd") return { program: "ramd", args };
+  return {
+    program: "pgraft",
+    args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args,
+  };
+}
+
+/** The name that this process was started by. Unlike the program's path, it shows a link. */
+export function ownProgramName(): string {
+  return readCommandLine(Deno.pid)[0] ?? Deno.execPath();
+}
+
+const CODES: ReadonlyMap<FailureKind | number, number> = new Map<
+  FailureKind | number,
+  number
+>([
+  ["not_found", 3],
+  ["unreachable", 4],
+  ["denied", 5],
+  [EXIT.unknown, 6],
+  [EXIT.noLeader, 7],
+]);
+
+/** Whether the program was started under the name ramctrl. */
+function isRamctrl([command, flag]: readonly string[]): boolean {
+  return command === "ctl" && flag === "--ramctrl";
+}
+
+/** Translates an exit code of ctl. */
+function ramctrlExitCode(
+  code: number,
+  kind: FailureKind | null,
+): number {
+  return CODES.get(kind ?? code) ?? code;
+}
+
+/** Parses a command line for which {@linkcode isRamctrl} holds, with ramctrl's variables and global flags. */
+function parseRamctrlLine(
+  root: CommandNode,
+  [, , ...args]: readonly string[],
+  env: Io["env"],
+): ParsedCommandLine {
+  const both = {
+    ...env,
+    PGRAFT_API: env["RAMCTRL_API_URL"] || env["PGRAFT_API"],
+    PGRAFT_CONFIG: env["RAMCTRL_CONFIG"] || env["PGRAFT_CONFIG"],
+  };
+  // Before the command, -f is --force. After it, it may be a command's own.
+  const commandAt = args.findIndex((arg) => !arg.startsWith("-"));
+  const words = args.map((arg, at) =>
+    arg === "-f" && at < commandAt ? "--force" : arg
+  );
+  const without = (...flags: string[]): ParsedCommandLine =>
+    parseCommandLine(root, [
+      "ctl",
+      ...words.filter((arg, at) =>
+        !flags.includes(arg) || words.slice(0, at).includes("--")
+      ),
+    ], both);
+  return [without(), without(...COSMETIC_FLAGS)].find(({ kind }) =>
+    kind !== "wrong"
+  ) ?? without(...COSMETIC_FLAGS, "--force");
+}
+
+/**
+ * The entry point of a worker thread. In a single-file bundle, workers run the same file as the main thread. The
+ * module that owns the worker detects this when it is loaded.
+ */
+export async function runThread(): Promise<void> {
+  await import("../server/router/loop/worker.ts");
 }

@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { freePort } from "../tests/kits/base/ports.ts";
 import manifest from "../deno.json" with { type: "json" };
+import { freePort } from "../tests/kits/base/ports.ts";
 import { startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");

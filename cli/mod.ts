@@ -3,9 +3,6 @@
  *
  * @module
  */
-export { main } from "./main.ts";
-export { type Io, systemIo } from "./io.ts";
-export { ownProgramName } from "./program_name.ts";
-export { runThread } from "./thread.ts";
-export { wrapText } from "./style.ts";
-export { VERSION } from "./version.ts";
+export { VERSION } from "./help.ts";
+export { type Io, systemIo, wrapText } from "./io.ts";
+export { main, ownProgramName, runThread } from "./main.ts";

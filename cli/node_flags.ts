@@ -1,20 +1,24 @@
 import { messageOf } from "../base/mod.ts";
 import {
-  CONFIG_FILE_VARIABLE,
-  type Environment,
-  formatCheckReport,
-  KNOWN_SETTINGS,
   type LoadConfigResult,
   loadConfiguration,
-  type NodeConfig,
-  readFileIfThere,
+} from "../server/platform/config/load.ts";
+import type { NodeConfig } from "../server/platform/config/node_config.ts";
+import {
+  formatCheckReport,
   settingsHelp,
   settingsOfFlags,
   type SettingTexts,
-} from "../server/config/mod.ts";
+} from "../server/platform/config/report.ts";
+import { readFileIfThere } from "../server/platform/config/secret_file.ts";
+import { KNOWN_SETTINGS } from "../server/platform/config/setting_names.ts";
+import {
+  CONFIG_FILE_VARIABLE,
+  type Environment,
+} from "../server/platform/config/sources.ts";
 import type { CliContext, PassThroughFlags } from "./command.ts";
-import { CommandFailure, EXIT } from "./exit_codes.ts";
-import { listCommands } from "./tree.ts";
+import { CommandFailure, EXIT } from "./io.ts";
+import { listCommands } from "./parse.ts";
 
 /** A node's settings as flags of commands. */
 export const NODE_FLAGS: PassThroughFlags = {

@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { CLI_COMMANDS } from "./commands.ts";
-import { parseCommandLine } from "./parse.ts";
-import { buildCommandTree, listCommands } from "./tree.ts";
+import { buildCommandTree, listCommands, parseCommandLine } from "./parse.ts";
 
 const ROOT = buildCommandTree(CLI_COMMANDS);
 

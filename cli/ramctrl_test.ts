@@ -8,8 +8,7 @@ import {
   startFakeNode,
 } from "../tests/kits/cli/cli_kit.ts";
 import { CLI_COMMANDS } from "./commands.ts";
-import { OTHER_COMMANDS } from "./other_words.ts";
-import { buildCommandTree, findCommand } from "./tree.ts";
+import { buildCommandTree, findCommand, OTHER_COMMANDS } from "./parse.ts";
 
 const NAMES = {
   "":

@@ -1,26 +1,30 @@
-import { messageOf, resetPriority } from "../base/mod.ts";
-import type { OpenPreview } from "../server/mod.ts";
-import { type CliCommand, type CliContext, defineCommand } from "./command.ts";
-import { CONFIRM_OPTIONS } from "./ctl/confirmation.ts";
-import { CTL_OPTIONS } from "./ctl/session.ts";
-import { CommandFailure, EXIT } from "./exit_codes.ts";
-import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
 import {
+  messageOf,
+  parseDurationMs,
+  parsedValue,
+  parseLsn,
+  resetPriority,
+  type ValueType,
+} from "../base/mod.ts";
+import type { OpenPreview, RestoreOptions } from "../server/backup/restore.ts";
+import {
+  type CliCommand,
+  type CliContext,
+  defineCommand,
   flagOption,
   type OptionValues,
   requiredArgument,
   requiredOption,
   restArguments,
+  textType,
   valueOption,
-} from "./options.ts";
-import { WANTED_STATE_TYPE, type WantedState } from "./restore_target.ts";
-import { escapeLines } from "./style.ts";
-import { textType } from "./text_types.ts";
+} from "./command.ts";
+import { CONFIRM_OPTIONS } from "./ctl/change.ts";
+import { parseTimestamp } from "./ctl/schedule.ts";
+import { CTL_OPTIONS } from "./ctl/session.ts";
+import { CommandFailure, escapeLines, EXIT } from "./io.ts";
+import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
 
-const WHEN_OPTION = requiredOption(WANTED_STATE_TYPE, {
-  help:
-    `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
-});
 const SHARED_OPTIONS = {
   archive: valueOption(textType("ID"), {
     help: "Which of the target's archives, if several have that state",
@@ -39,6 +43,20 @@ const SHARED_OPTIONS = {
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
 const PREVIEW_OPTIONS = { ...CTL_OPTIONS, ...SHARED_OPTIONS };
+
+/** A state to restore. */
+export const WANTED_STATE_TYPE: ValueType<WantedState> = {
+  placeholder: "WHEN",
+  allowed:
+    'a time such as 14:05:30, "10min ago" or 2027-01-31T14:05:30Z, an LSN, the name of a backup or restore point, or latest',
+  parse: (text) => parsedValue(parseWantedState(text)),
+};
+
+const WHEN_OPTION = requiredOption(WANTED_STATE_TYPE, {
+  help:
+    `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
+});
+
 const ABOUT_PREVIEW =
   "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
   "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
@@ -228,3 +246,40 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
     run: ({ options }, context) => previewHere(options.time, options, context),
   }),
 ];
+
+/** Returns the state to restore, given the present. */
+type WantedState = (now: Date) => RestoreOptions["to"];
+
+function lastTimeOfDay(
+  now: Date,
+  [hours, minutes, seconds = 0]: number[],
+): number {
+  const onDay = (day: number): number =>
+    new Date(now.getFullYear(), now.getMonth(), day, hours, minutes, seconds)
+      .getTime();
+  return onDay(now.getDate() - Number(onDay(now.getDate()) > now.getTime()));
+}
+
+function parseWantedState(text: string): WantedState | null {
+  if (text === "latest") return () => ({ kind: "latest" });
+  const lsn = parseLsn(text);
+  if (lsn !== null) return () => ({ kind: "lsn", lsn });
+  const atMs = parseTimestamp(text);
+  if (atMs !== null) return () => ({ kind: "time", atMs });
+  const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", {
+    unit: "s",
+  });
+  if (agoMs !== null) {
+    return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
+  }
+  if (/^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/.test(text)) {
+    return (now) => ({
+      kind: "time",
+      atMs: lastTimeOfDay(now, text.split(":").map(Number)),
+    });
+  }
+  // A mistyped time would be looked for in all WAL.
+  return /^$|^\d{4}-\d|^\d+:| ago$/.test(text)
+    ? null
+    : () => ({ kind: "name", name: text });
+}

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { WANTED_STATE_TYPE } from "./restore_target.ts";
+import { WANTED_STATE_TYPE } from "./restore.ts";
 
 Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time is no name", () => {
   const local = (text: string): unknown => ({

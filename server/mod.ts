@@ -1,8 +1,15 @@
 /**
- * A pgraft node. `runNode` runs it until it is stopped.
+ * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast, and before
+ * they give up root's rights, which reading the program may need.
  *
  * @module
  */
-export * from "./config/mod.ts";
-export * from "./node/mod.ts";
-export { type AdoptionReport, reportAdoption } from "./postgres/mod.ts";
+export { previewRestore, restoreLocalNode } from "./backup/restore.ts";
+export { reportAdoption } from "./ha/local_postgres.ts";
+export { rehearseMajorUpgrade, upgradeMajor } from "./ha/major_upgrade.ts";
+export { checkHost } from "./members/host_checks.ts";
+export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_node.ts";
+export { openQuorumRecovery } from "./members/recovery.ts";
+export { refuseOtherFormat, refuseUnmarkedDirectory } from "./platform/os/data_directory.ts";
+export { dropRootPrivileges } from "./platform/os/process_control.ts";
+export { runNode } from "./run.ts";

@@ -1,7 +1,11 @@
-import { type CliCommand, defineCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { requiredArgument, restArguments } from "../options.ts";
-import { FILE_TYPE } from "../text_types.ts";
+import {
+  type CliCommand,
+  defineCommand,
+  FILE_TYPE,
+  requiredArgument,
+  restArguments,
+} from "../command.ts";
+import { CommandFailure, EXIT } from "../io.ts";
 
 /** `pgraft prepare-container`. */
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { memberSettings } from "./members.ts";
+import { memberSettings } from "./prepare.ts";
 
 Deno.test("memberSettings() numbers a node by its host name", () => {
   const cases = [

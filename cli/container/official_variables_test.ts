@@ -3,7 +3,7 @@ import {
   containerHbaSettings,
   newDatabaseSettings,
   serverArgumentSettings,
-} from "./official_variables.ts";
+} from "./volume.ts";
 
 Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () => {
   const cases = [

@@ -10,27 +10,23 @@ import {
 import {
   AUTO_TLS_DIRECTORY,
   AUTO_TLS_FILES,
-  type Environment,
-  formatConfigFile,
-  formatConfigProblem,
   loadConfiguration,
-} from "../../server/config/mod.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import type { Io } from "../io.ts";
-import { memberSettings } from "./members.ts";
+} from "../../server/platform/config/load.ts";
+import { formatConfigProblem } from "../../server/platform/config/origin.ts";
+import { formatConfigFile } from "../../server/platform/config/report.ts";
+import type { Environment } from "../../server/platform/config/sources.ts";
+import { CommandFailure, EXIT, type Io } from "../io.ts";
 import {
   containerHbaSettings,
   containerSuperuser,
-  newDatabaseSettings,
-  serverArgumentSettings,
-} from "./official_variables.ts";
-import { refuseContainer } from "./refusal.ts";
-import {
   findVolumeLayout,
   moveDatabaseDown,
+  newDatabaseSettings,
   parseMountPoints,
   readDatabaseFile,
+  refuseContainer,
   refuseUncleanDatabase,
+  serverArgumentSettings,
   type VolumeLayout,
 } from "./volume.ts";
 
@@ -42,6 +38,8 @@ const ADOPTED_HBA_FILE = "adopted_hba.conf";
 const SSL_IS_ON = /^\s*ssl[\s=']+(?:on|true|yes|1)\b/im;
 /** Docker's default. */
 const SMALL_SHM_BYTES = 64 * 1024 * 1024;
+const RAFT_PORT = 7400;
+
 /** The variables whose values go into files, and the settings that name these files. */
 const SECRET_VARIABLES = {
   POSTGRES_PASSWORD: "postgresql.superuser_password_file",
@@ -209,4 +207,79 @@ async function warnOfSmallShm(io: Io): Promise<void> {
   await io.err(
     "pgraft: /dev/shm has 64 MB or less, so large parallel queries will fail; write a line such as:\n  shm_size: 256mb\n",
   );
+}
+
+/**
+ * Derives a node's ID and addresses from the container's host name.
+ *
+ * @param hostname The container's host name.
+ * @param nodes The value of PGRAFT_NODES: the founders' host names. Empty for a single node.
+ * @returns The settings, by `section.key`.
+ */
+export function memberSettings(
+  hostname: string,
+  nodes: string,
+): Record<string, string> {
+  const hosts = nodes.split(/[\s,]+/).filter((host) => host !== "");
+  const [first] = hosts;
+  // The engine makes up a new host name for each container, so it is no name for the node.
+  if (first === undefined) {
+    return { "node.id": "1", "cluster.members": `1@${hostname}:${RAFT_PORT}` };
+  }
+  // A StatefulSet counts from 0, and IDs start at 1.
+  const offset = hosts.some((host) => numberOf(host) === 0) ? 1 : 0;
+  const name = shortName(hostname);
+  const own = hosts.find((host) => shortName(host) === name);
+  const all = own === undefined ? [...hosts, name] : hosts;
+  refuseSameNumber(all);
+  const identity = {
+    "node.id": String(numberOf(name) + offset),
+    "node.name": name,
+  };
+  if (own !== undefined) {
+    const members = hosts.map((host) =>
+      `${numberOf(host) + offset}@${host}:${RAFT_PORT}`
+    );
+    return { ...identity, "cluster.members": members.join(", ") };
+  }
+  if (!hosts.some((host) => stemOf(host) === stemOf(name))) {
+    refuseContainer(
+      `This container's host name, ${name}, is not like those in PGRAFT_NODES`,
+      `hostname: ${shortName(first)}`,
+    );
+  }
+  const domain = first.slice(shortName(first).length);
+  return {
+    ...identity,
+    "cluster.join": hosts.map((host) => `${host}:${RAFT_PORT}`).join(", "),
+    "raft.advertise": `${name}${domain}:${RAFT_PORT}`,
+  };
+}
+
+function shortName(host: string): string {
+  return host.replace(/\..*/, "");
+}
+
+function stemOf(host: string): string {
+  return shortName(host).replace(/\d+$/, "");
+}
+
+function numberOf(host: string): number {
+  const digits = /\D(\d+)$/.exec(shortName(host))?.[1];
+  return digits === undefined
+    ? refuseContainer(
+      `The host name ${host} does not end in the node's number`,
+      "hostname: pg1",
+    )
+    : Number(digits);
+}
+
+function refuseSameNumber(hosts: readonly string[]): void {
+  for (const [number, same] of Map.groupBy(hosts, numberOf)) {
+    if (same.length === 1) continue;
+    refuseContainer(
+      `The nodes ${same.join(" and ")} both have the number ${number}`,
+      "PGRAFT_NODES: pg1,pg2,pg3",
+    );
+  }
 }

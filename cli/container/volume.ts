@@ -6,8 +6,8 @@ import {
   readTextFileIfExists,
   syncPath,
 } from "../../base/mod.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { refuseContainer } from "./refusal.ts";
+import type { Environment } from "../../server/platform/config/sources.ts";
+import { CommandFailure, EXIT } from "../io.ts";
 
 /** The data directory inside a volume that the official image used as the data directory itself. */
 const INNER_DATA_DIR = "pgdata";
@@ -18,6 +18,11 @@ const NODE_DIR = "pgraft";
 const IMAGE_MARK = ".pgraft-image";
 /** How many levels of a volume are searched for a database. */
 const SEARCH_DEPTH = 3;
+/** The official image's locale. Text sorts the same in both images. */
+const DEFAULT_LOCALE = "en_US.utf8";
+/** pgraft always turns checksums on, and writes pg_hba.conf itself. */
+const NEEDLESS_INITDB_OPTION =
+  /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
 
 /** What decides where a container keeps its data. */
 export interface VolumeQuery {
@@ -230,4 +235,139 @@ export async function readDatabaseFile(
   return await readTextFileIfExists(join(dataDir, name)) ??
     await readTextFileIfExists(join(volume, MOVING_DIR, name)) ??
     await readTextFileIfExists(join(volume, name));
+}
+
+/**
+ * Refuses to start the container.
+ *
+ * @param what What is wrong.
+ * @param line A line for the compose file that mends it.
+ */
+export function refuseContainer(what: string, line: string): never {
+  throw new CommandFailure(`${what}; write a line such as:`, EXIT.usage, [
+    line,
+  ]);
+}
+
+/** Where containers and pods have their addresses. */
+const PRIVATE_NETWORKS = [
+  "10.0.0.0/8",
+  "172.16.0.0/12",
+  "192.168.0.0/16",
+  "100.64.0.0/10",
+  "fc00::/7",
+];
+const SHORT_INITDB_OPTIONS: Readonly<Record<string, string>> = {
+  "-A": "--auth",
+  "-E": "--encoding",
+  "-k": "--data-checksums",
+  "-T": "--text-search-config",
+};
+
+/** Returns the superuser's name. */
+export function containerSuperuser(env: Environment): string {
+  return env["POSTGRES_USER"] || "postgres";
+}
+
+/**
+ * Translates the variables with which the official image creates a database.
+ *
+ * @param env The container's environment.
+ * @returns The settings, by `section.key`.
+ */
+export function newDatabaseSettings(env: Environment): Record<string, string> {
+  if (
+    !env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust"
+  ) {
+    refuseContainer(
+      "The volume has no database yet, and the superuser needs a password",
+      "POSTGRES_PASSWORD: a-long-password",
+    );
+  }
+  if (env["POSTGRES_INITDB_WALDIR"]) {
+    refuseContainer(
+      "pgraft replaces a data directory together with its WAL, so the WAL can't be elsewhere",
+      'POSTGRES_INITDB_WALDIR: ""',
+    );
+  }
+  const options = splitInitdbArguments(env["POSTGRES_INITDB_ARGS"] ?? "");
+  const locale = options.includes("--no-locale")
+    ? "C"
+    : options.find((option) => option.startsWith("--locale="))?.split("=")[1];
+  const database = env["POSTGRES_DB"] || containerSuperuser(env);
+  return {
+    "postgresql.initdb_locale": locale || env["LANG"] || DEFAULT_LOCALE,
+    "postgresql.initdb_options": options.filter((option) =>
+      !NEEDLESS_INITDB_OPTION.test(option)
+    ).join(" "),
+    "postgresql.first_database": database === "postgres" ? "" : database,
+  };
+}
+
+/** Writes each option as `--name` or `--name=value`. */
+function splitInitdbArguments(text: string): string[] {
+  const options = text.replaceAll(/["']/g, "").trim().split(/\s+(?=-)/);
+  return options.filter((option) => option !== "").map((option) => {
+    const [, name = option, value = ""] =
+      /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];
+    const long = SHORT_INITDB_OPTIONS[name] ?? name;
+    return value === "" ? long : `${long}=${value}`;
+  });
+}
+
+/**
+ * Translates the arguments of `postgres -c name=value`.
+ *
+ * @param args The container's command, without `postgres`.
+ * @returns The settings, by `section.key`.
+ */
+export function serverArgumentSettings(
+  args: readonly string[],
+): Record<string, string> {
+  return Object.fromEntries(
+    args.filter((word) => word !== "-c").map((word) => {
+      const [, name, value = ""] =
+        /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
+      if (name === undefined) {
+        refuseContainer(
+          `The image takes only parameters as arguments, and ${word} is none`,
+          "command: postgres -c max_connections=200",
+        );
+      }
+      return [`postgresql.parameters.${name.replaceAll("-", "_")}`, value];
+    }),
+  );
+}
+
+/**
+ * Lists the pg_hba rules of a new cluster.
+ *
+ * @param env The container's environment.
+ * @param formerFile The pg_hba.conf of a database that is adopted. Its rules stay.
+ * @returns The settings, by `section.key`.
+ */
+export function containerHbaSettings(
+  env: Environment,
+  formerFile: string | null,
+): Record<string, string> {
+  const method = env["POSTGRES_HOST_AUTH_METHOD"] || "scram-sha-256";
+  const text = formerFile ?? `local all all trust\nhost all all all ${method}`;
+  const lines = text.replaceAll("\\\n", "").split("\n").map((line) =>
+    line.trim()
+  );
+  const rules = lines.filter((line) => /^[^#]/.test(line)).flatMap((rule) => {
+    const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
+    if (method === undefined) return [rule];
+    // Applications of the official image log in as the superuser, whom the router admits only by name and address.
+    const user = `"${containerSuperuser(env)}"`;
+    return [
+      ...PRIVATE_NETWORKS.map((network) =>
+        `host all ${user} ${network} ${method}`
+      ),
+      rule,
+    ];
+  });
+  return Object.fromEntries(
+    rules.map((rule, at) => [`postgresql.hba.image_${at + 1}`, rule]),
+  );
 }

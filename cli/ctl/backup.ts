@@ -6,14 +6,19 @@ import {
   type BackupJson,
   BACKUPS_RESPONSE,
   type BackupsJson,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, optionalArgument, requiredArgument } from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { textType } from "../text_types.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
-import { followWork, waitTimeoutOption } from "./progress.ts";
+} from "../../server/backup/schemas.ts";
+import {
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
+  flagOption,
+  optionalArgument,
+  requiredArgument,
+  textType,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import { formatCell, formatUtc, tableLines } from "./output.ts";
 import {
   ctlCommand,
   type CtlSession,
@@ -21,8 +26,7 @@ import {
   printSuccess,
   readNamedFile,
 } from "./session.ts";
-import { formatElapsed } from "./status.ts";
-import { formatCell, formatUtc, tableLines } from "./table.ts";
+import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
 
 const LIST_COMMAND = "pgraft ctl backup list";
 const CONFIRM_LINE = "pgraft ctl backup key confirm /media/safe/backup_keys";
@@ -296,7 +300,7 @@ const CONFIRM_KEY: CliCommand = ctlCommand({
     file: requiredArgument(textType("FILE"), "Your copy of backup_keys"),
   },
   run: async ({ args: { file } }, session) => {
-    const { parseBackupKeys } = await import("../../server/backup/mod.ts");
+    const { parseBackupKeys } = await import("../../server/backup/member.ts");
     const text = new TextDecoder().decode(
       await readNamedFile(session.io, file),
     );

@@ -3,31 +3,38 @@ import {
   CLUSTER_RESPONSE,
   EXPLAIN_RESPONSE,
   type ExplainJson,
-  type JsonOf,
-  MOVE_RISKS_RESPONSE,
   NEW_PRIMARY_RESPONSE,
   type NewPrimaryJson,
-  SURVEY_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+} from "../../server/ha/schemas.ts";
 import {
+  MOVE_RISKS_RESPONSE,
+  SURVEY_RESPONSE,
+} from "../../server/health/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import {
+  type CliCommand,
   flagOption,
   optionalArgument,
   type OptionSpec,
   type OptionValues,
   optionWithDefault,
   requiredArgument,
+  secondsType,
   valueOption,
-} from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { secondsType } from "../text_types.ts";
-import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
-import { NODE_TYPE, resolveNodeNames, TARGET_TYPE } from "./node_names.ts";
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./change.ts";
 import { formatPhases } from "./postgres.ts";
 import { ApiFailure } from "./problem.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printSuccess,
+  resolveNodeNames,
+  TARGET_TYPE,
+} from "./session.ts";
 
 /** A node responds within a minute. The rest is a margin for the network. */
 const CHANGE_TIMEOUT_MS = 75_000;

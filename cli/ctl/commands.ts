@@ -1,16 +1,6 @@
-import { BACKUP_COMMANDS } from "./backup.ts";
-import { PREVIEW_COMMANDS } from "../restore.ts";
-import { DRILL_COMMAND } from "./drill.ts";
-import { SQL_COMMANDS } from "./sql.ts";
-import { USER_COMMANDS } from "./users.ts";
-import { WATCH_COMMAND } from "./watch_cluster.ts";
-import { MAINTENANCE_COMMANDS } from "./maintenance.ts";
-import { SCHEDULE_COMMANDS } from "./schedule.ts";
-import { RESTART_COMMAND } from "./restart.ts";
-import { HBA_COMMANDS } from "./hba.ts";
-import { LOOKUP_COMMANDS } from "./lookups.ts";
-import { MEMBER_LIST_COMMANDS } from "./member_list.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
+import { PREVIEW_COMMANDS } from "../restore.ts";
+import { BACKUP_COMMANDS } from "./backup.ts";
 import { CHANGE_COMMAND } from "./change.ts";
 import {
   DEMOTE_COMMAND,
@@ -18,30 +8,36 @@ import {
   SWITCHOVER_COMMAND,
 } from "./change_primary.ts";
 import { CONFIG_COMMANDS } from "./config.ts";
-import { DOCTOR_COMMANDS } from "./doctor.ts";
-import { EVENTS_COMMAND } from "./events.ts";
-import { EXPLAIN_COMMAND } from "./explain.ts";
-import { EXTENSION_COMMANDS } from "./extension.ts";
-import { FAILOVER_SETTING_COMMANDS } from "./failover_settings.ts";
-import { HISTORY_COMMAND } from "./history.ts";
-import { JOIN_TOKEN_COMMAND } from "./join_token.ts";
-import { KV_COMMANDS } from "./kv.ts";
-import { LEADERSHIP_COMMANDS } from "./leadership.ts";
+import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./config_changes.ts";
+import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./doctor.ts";
+import { EVENTS_COMMAND, WATCH_COMMAND } from "./events.ts";
+import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./explain.ts";
+import { SIGNAL_COMMANDS, SLOTS_COMMAND } from "./inspect.ts";
+import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./kv.ts";
 import { LOG_COMMANDS } from "./log.ts";
-import { LOGS_COMMAND } from "./logs.ts";
-import { MEMBER_TASK_COMMANDS } from "./member_tasks.ts";
-import { NODES_COMMANDS } from "./nodes.ts";
-import { PROCESS_COMMANDS } from "./process.ts";
+import { LOOKUP_COMMANDS } from "./lookups.ts";
+import { MAINTENANCE_COMMANDS, MEMBER_TASK_COMMANDS } from "./member_tasks.ts";
+import {
+  JOIN_TOKEN_COMMAND,
+  LEADERSHIP_COMMANDS,
+  MEMBER_LIST_COMMANDS,
+  NODES_COMMANDS,
+  SECRET_COMMANDS,
+} from "./nodes.ts";
+import {
+  CTL_VERSION_COMMAND,
+  DRILL_COMMAND,
+  RESTART_COMMAND,
+  UPGRADE_CHECK_COMMAND,
+} from "./restart.ts";
 import { ROUTER_COMMANDS } from "./router.ts";
-import { SECRET_COMMANDS } from "./secret.ts";
+import { SCHEDULE_COMMANDS } from "./schedule.ts";
 import { CTL_OPTIONS } from "./session.ts";
-import { SIGNAL_COMMANDS } from "./signals.ts";
-import { SLOTS_COMMAND } from "./slots.ts";
+import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./sql.ts";
 import { STATUS_COMMAND } from "./status.ts";
 import { TOKEN_COMMANDS } from "./tokens.ts";
-import { CTL_VERSION_COMMAND, UPGRADE_CHECK_COMMAND } from "./upgrade.ts";
 import { TOP_COMMAND } from "./top.ts";
-import { WATCH_KEYS_COMMAND } from "./watch_keys.ts";
+import { USER_COMMANDS } from "./users.ts";
 
 /** The commands of `pgraft ctl`. Each group precedes its subcommands. */
 export const CTL_COMMANDS: readonly (CliCommand | CommandGroup)[] = [

@@ -1,6 +1,32 @@
-import { formatConfigSections } from "./config_sections.ts";
-import { CONFIRM_OPTIONS } from "./confirmation.ts";
-import { CONFIG_EDIT_COMMAND } from "./config_edit.ts";
+import {
+  CONFIG_VERSIONS_RESPONSE,
+  type ConfigHeadJson,
+  type ConfigJson,
+} from "../../server/ha/schemas.ts";
+import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
+import {
+  HBA_ORDER,
+  HBA_PREFIX,
+  hbaAsSettings,
+} from "../../server/platform/config/setting_names.ts";
+import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
+import {
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
+  FILE_TYPE,
+  flagOption,
+  listOption,
+  optionalArgument,
+  quoteInput,
+  requiredArgument,
+  restArguments,
+  textType,
+  valueOption,
+  wholeNumberType,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT, type Io } from "../io.ts";
+import { CONFIRM_OPTIONS, confirmAction, YES_OPTION } from "./change.ts";
 import {
   configChangeBody,
   diffSettings,
@@ -10,30 +36,23 @@ import {
   settingsAt,
   submitConfigChange,
 } from "./config_changes.ts";
-import { CLUSTER_SETTING_NAMES, HBA_PREFIX } from "../../server/config/mod.ts";
+import { formatCell } from "./output.ts";
 import {
-  CONFIG_VERSIONS_RESPONSE,
-  type ConfigHeadJson,
-  type ConfigJson,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import {
-  listOption,
-  optionalArgument,
-  quoteInput,
-  requiredArgument,
-  restArguments,
-  valueOption,
-} from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { textType, wholeNumberType } from "../text_types.ts";
-import { ctlCommand, printResult } from "./session.ts";
-import { formatCell } from "./table.ts";
+  ctlCommand,
+  type CtlSession,
+  printNote,
+  printResult,
+  readNamedFile,
+} from "./session.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");
 const TEXT_TYPE = textType("TEXT");
+const [CLUSTER, PARAMETERS, HBA] = [
+  "cluster",
+  "postgresql.parameters",
+  "postgresql.hba",
+];
 
 const BY_OPTIONS = {
   comment: valueOption(TEXT_TYPE, {
@@ -326,6 +345,71 @@ const HISTORY: CliCommand = ctlCommand({
   },
 });
 
+/** `pgraft ctl config edit`. */
+const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
+  path: "ctl config edit",
+  aliases: ["ctl edit-config"],
+  summary: "Change the configuration in an editor, or replace it by a file",
+  about: [
+    "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
+    "If somebody else changes the configuration meanwhile, the command fails.",
+  ],
+  examples: [
+    { line: "pgraft ctl config edit", does: "Open it in VISUAL or EDITOR" },
+    {
+      line: "pgraft ctl config edit --replace cluster.conf --dry-run",
+      does: "Compare it with a file from pgraft ctl config export",
+    },
+  ],
+  options: {
+    replace: valueOption(FILE_TYPE, {
+      help: "Take this file instead of an editor; - for standard input",
+    }),
+    pg: {
+      ...valueOption(textType("NAME=VALUE"), {
+        short: "p",
+        help:
+          "Set this parameter instead of opening an editor; no value removes it; may be repeated",
+      }),
+      read: (texts: readonly (string | null)[]) => ({
+        ok: true as const,
+        value: texts.map(String),
+      }),
+    },
+    dryRun: flagOption({ short: "n", help: "Only show what differs" }),
+    comment: valueOption(textType("TEXT"), {
+      help: "The reason, for the history",
+    }),
+    yes: YES_OPTION,
+  },
+  args: {},
+  run: async ({ options }, session) => {
+    const { io } = session;
+    const { replace, pg } = options;
+    if (replace !== null && pg.length > 0) {
+      throw new CommandFailure("Give either --replace or --pg", EXIT.usage);
+    }
+    const config = await fetchConfig(session, null);
+    if (pg.length > 0) {
+      return await replaceConfig(
+        session,
+        config,
+        withParameters(config, pg),
+        options,
+      );
+    }
+    if (replace === null) return await editConfig(session, config, options);
+    const bytes =
+      await (replace === "-" ? io.readInput() : readNamedFile(io, replace));
+    return await replaceConfig(
+      session,
+      config,
+      parseConfigSections(new TextDecoder().decode(bytes)),
+      options,
+    );
+  },
+});
+
 /** `pgraft ctl config …`. */
 export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   defineGroup({
@@ -348,3 +432,170 @@ export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ROLLBACK,
   EXPORT,
 ];
+
+interface EditOptions {
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+  readonly comment: string | null;
+}
+
+async function runEditor({ env }: Io, path: string): Promise<void> {
+  const editor = env["VISUAL"] || env["EDITOR"] || "vi";
+  // The variable may hold arguments too.
+  const { code } = await new Deno.Command("sh", {
+    args: ["-c", `${editor} "$1"`, "sh", path],
+  }).spawn().status;
+  if (code === 0) return;
+  throw new CommandFailure(
+    `The editor ${editor} exited with ${code}, and nothing was changed`,
+    EXIT.failure,
+    ["EDITOR names another one"],
+  );
+}
+
+/** Shows what new settings would change, asks, and applies them unless somebody else has changed `config` meanwhile. */
+async function replaceConfig(
+  session: CtlSession,
+  config: ConfigJson,
+  after: ReadonlyMap<string, string>,
+  { yes, dryRun, comment }: EditOptions,
+): Promise<number> {
+  const before = parseConfigSections(formatConfigSections(config));
+  // The cluster's settings and the rules' order can't be unset.
+  const changes = diffSettings(before, after).filter((
+    { name, to },
+  ) => to !== null || !(isClusterSetting(name) || name === HBA_ORDER));
+  const lines = changes.map(formatConfigChange);
+  if (dryRun || changes.length === 0) {
+    await printResult(
+      session,
+      { changes },
+      lines.join("\n") || "Nothing differs",
+    );
+    return EXIT.ok;
+  }
+  await confirmAction(session, { lines, yes });
+  const body = configChangeBody(
+    changes.map(({ name, to = null }) => [name, to]),
+  );
+  return await submitConfigChange(session, "/v1/config", body, {
+    comment,
+    expect: config.version,
+  });
+}
+
+function withParameters(
+  config: ConfigJson,
+  assignments: readonly string[],
+): Map<string, string> {
+  const settings = new Map(parseConfigSections(formatConfigSections(config)));
+  for (const text of assignments) {
+    const [, name, value] = /^([\w.]+)=(.*)$/.exec(text) ?? [];
+    if (!name) throw new CommandFailure("--pg takes NAME=VALUE", EXIT.usage);
+    if (value) settings.set(name.toLowerCase(), value);
+    else settings.delete(name.toLowerCase());
+  }
+  return settings;
+}
+
+async function editConfig(
+  session: CtlSession,
+  config: ConfigJson,
+  options: EditOptions,
+): Promise<number> {
+  const { io } = session;
+  if (!io.inIsTerminal) {
+    throw new CommandFailure(
+      "An editor needs a terminal; give --replace FILE, or use pgraft ctl config set",
+      EXIT.usage,
+    );
+  }
+  const original = `${formatConfigSections(config)}\n`;
+  const path = await Deno.makeTempFile({ prefix: "pgraft-", suffix: ".ini" });
+  let isUnsaved = false;
+  try {
+    await Deno.writeTextFile(path, original);
+    await runEditor(io, path);
+    isUnsaved = true;
+    const code = await replaceConfig(
+      session,
+      config,
+      parseConfigSections(await Deno.readTextFile(path)),
+      options,
+    );
+    isUnsaved = false;
+    return code;
+  } finally {
+    if (isUnsaved) {
+      await printNote(session, `Your text is kept in ${path}, for --replace`);
+    } else await Deno.remove(path);
+  }
+}
+
+function formatSection(
+  name: string,
+  entries: readonly (readonly [string, string | null])[],
+): string[] {
+  return [
+    `[${name}]`,
+    ...entries.map(([key, value]) => {
+      if (value !== null) return `${key} = ${quoteIniValue(value)}`;
+      throw new CommandFailure(
+        "Only an administrator can export the configuration: use the node's socket or another token",
+        EXIT.failure,
+      );
+    }),
+  ];
+}
+
+/** Formats the cluster's configuration as sections of pgraft.conf. */
+function formatConfigSections(config: ConfigJson): string {
+  return [
+    ...formatSection(CLUSTER, Object.entries(config.cluster)),
+    ...formatSection(PARAMETERS, Object.entries(config.parameters)),
+    ...formatSection(
+      HBA,
+      (config.hba ?? []).map(({ name, rule }) => [name, rule]),
+    ),
+  ].join("\n");
+}
+
+/**
+ * Reads such sections.
+ *
+ * @returns The settings, by the names that `config set` takes.
+ * @throws {CommandFailure} With every line that is wrong.
+ */
+function parseConfigSections(text: string): Map<string, string> {
+  const { entries, errors } = parseIni(text);
+  const misplaced = entries.filter(({ section, key }) =>
+    section === CLUSTER
+      ? !CLUSTER_SETTING_NAMES.includes(key)
+      : section !== PARAMETERS && section !== HBA
+  ).map(({ line, key }) => ({
+    line,
+    message:
+      `${key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file`,
+  }));
+  const wrong = [...errors, ...misplaced].map(({ line, message }) =>
+    `Line ${line}: ${message}`
+  );
+  // An empty file is more likely an accident than the wish to remove every rule.
+  if (entries.length === 0) wrong.push("It holds no setting");
+  if (wrong.length > 0) {
+    throw new CommandFailure(
+      "The new configuration can't be read, and nothing was changed",
+      EXIT.usage,
+      wrong,
+    );
+  }
+  const rules = entries.filter(({ section }) => section === HBA).map((
+    { key, value },
+  ) => ({ name: key, rule: value }));
+  return new Map([
+    ...entries.filter(({ section }) => section !== HBA).map(({ key, value }) =>
+      [key.toLowerCase(), value] as const
+    ),
+    ...Object.entries(hbaAsSettings(rules)),
+  ]);
+}

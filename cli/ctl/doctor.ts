@@ -1,17 +1,46 @@
-import { messageOf } from "../../base/mod.ts";
+import * as v from "valibot";
+import { invariant, messageOf, pause, systemClock } from "../../base/mod.ts";
 import {
   BUG_REPORT_RESPONSE,
   type DiagnosisJson,
   DOCTOR_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, optionalArgument } from "../options.ts";
-import { escapeLine, wrapText } from "../style.ts";
-import { FILE_TYPE } from "../text_types.ts";
+  LOG_PAGE_RESPONSE,
+  type LogPageJson,
+  MAX_LOG_PAGE_LINES,
+} from "../../server/health/schemas.ts";
+import {
+  LOG_LEVEL_RESPONSE,
+  METRICS_RESET_RESPONSE,
+  STATUS_RESPONSE,
+} from "../../server/platform/http/schemas.ts";
+import {
+  choiceType,
+  type CliCommand,
+  FILE_TYPE,
+  flagOption,
+  optionalArgument,
+  optionWithDefault,
+  wholeNumberType,
+} from "../command.ts";
+import {
+  CommandFailure,
+  escapeLine,
+  escapeLines,
+  EXIT,
+  wrapText,
+} from "../io.ts";
+import { formatQuery } from "./client.ts";
 import { inspectMembers, PLAIN_COLUMNS } from "./inspect.ts";
-import { formatData } from "./output.ts";
-import { ctlCommand, printNote, printResult, printSuccess } from "./session.ts";
+import { formatData, formatStreamItem } from "./output.ts";
+import { ApiFailure } from "./problem.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printNote,
+  printResult,
+  printSuccess,
+} from "./session.ts";
 
 const STYLES = {
   ok: "green",
@@ -20,21 +49,6 @@ const STYLES = {
   problem: "red",
 } as const;
 const NAME_COLUMNS = 14;
-
-/** Members with the same finding share it. A command is not wrapped, so that it can be pasted. */
-function findingLines(findings: readonly DiagnosisJson[]): string[] {
-  const groups = Map.groupBy(findings, ({ text, command }) => text + command);
-  return [...groups.values()].flatMap((same) => {
-    const members = same.flatMap(({ member }) => member ?? []).join(", ");
-    return same.slice(0, 1).flatMap(({ text, command }) => [
-      ...wrapText(
-        escapeLine(`  ${members && `${members}: `}${text}`),
-        PLAIN_COLUMNS,
-      ),
-      `    $ ${escapeLine(command)}`,
-    ]);
-  });
-}
 
 const DOCTOR: CliCommand = ctlCommand({
   path: "ctl doctor",
@@ -68,18 +82,6 @@ const DOCTOR: CliCommand = ctlCommand({
     return fails ? EXIT.failure : EXIT.ok;
   },
 });
-
-async function writeNewFile(file: string, text: string): Promise<void> {
-  try {
-    await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
-  } catch (error) {
-    throw new CommandFailure(
-      `The report can't be written: ${messageOf(error)}`,
-      EXIT.failure,
-      ["Name a file that does not exist yet, or - for standard output"],
-    );
-  }
-}
 
 const REPORT: CliCommand = ctlCommand({
   path: "ctl report",
@@ -127,3 +129,263 @@ const REPORT: CliCommand = ctlCommand({
 
 /** The commands that examine the whole cluster. */
 export const DOCTOR_COMMANDS: readonly CliCommand[] = [DOCTOR, REPORT];
+
+const DEFAULT_LINES = 50;
+const FOLLOW_INTERVAL_MS = 250;
+/** Waiting does not mend a revoked token or a removed member. */
+const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
+
+const LEVEL_TYPE = choiceType("LEVEL", [
+  "debug",
+  "info",
+  "warning",
+  "error",
+  "configured",
+]);
+
+/** Members with the same finding share it. A command is not wrapped, so that it can be pasted. */
+function findingLines(findings: readonly DiagnosisJson[]): string[] {
+  const groups = Map.groupBy(findings, ({ text, command }) => text + command);
+  return [...groups.values()].flatMap((same) => {
+    const members = same.flatMap(({ member }) => member ?? []).join(", ");
+    return same.slice(0, 1).flatMap(({ text, command }) => [
+      ...wrapText(
+        escapeLine(`  ${members && `${members}: `}${text}`),
+        PLAIN_COLUMNS,
+      ),
+      `    $ ${escapeLine(command)}`,
+    ]);
+  });
+}
+
+async function writeNewFile(file: string, text: string): Promise<void> {
+  try {
+    await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
+  } catch (error) {
+    throw new CommandFailure(
+      `The report can't be written: ${messageOf(error)}`,
+      EXIT.failure,
+      ["Name a file that does not exist yet, or - for standard output"],
+    );
+  }
+}
+
+async function printLines(
+  { io, output }: CtlSession,
+  lines: readonly string[],
+): Promise<void> {
+  await io.out(
+    lines.map((line) =>
+      output === "table"
+        ? `${escapeLines(line)}\n`
+        : formatStreamItem(output, { line })
+    ).join(""),
+  );
+}
+
+async function followLog(
+  session: CtlSession,
+  start: string,
+  read: (after: string) => Promise<LogPageJson>,
+): Promise<number> {
+  const { signal } = session;
+  let cursor = start;
+  let isAway = false;
+  while (!signal.aborted) {
+    const page = await read(cursor).catch(async (error) => {
+      const isFinal = error instanceof ApiFailure &&
+        FINAL_STATUSES.includes(error.problem.status);
+      if (isFinal || !(error instanceof CommandFailure)) throw error;
+      if (!isAway && !signal.aborted) {
+        await printNote(session, `${error.message}; retrying until Ctrl-C`);
+      }
+      return null;
+    });
+    isAway = page === null;
+    if (page?.gap) {
+      await printNote(
+        session,
+        "Lines may be missing here: the node restarted, or logged faster than this could read",
+      );
+    }
+    await printLines(session, page?.lines ?? []);
+    cursor = page?.cursor ?? cursor;
+    await pause(systemClock(), FOLLOW_INTERVAL_MS, signal);
+  }
+  return EXIT.interrupted;
+}
+
+/** `pgraft ctl logs`. */
+export const LOGS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl logs",
+  aliases: ["ctl show logs", "ctl nodes logs"],
+  summary: "Print the log of a node's agent or PostgreSQL",
+  about: [
+    "An agent remembers its last 1000 lines since its start; older ones are in its journal or log file. " +
+    "Of PostgreSQL's log, the last megabyte is at hand. Logs may hold statements, so this needs the right to administer.",
+  ],
+  examples: [
+    {
+      line: "pgraft ctl logs 2",
+      does: "Print the last lines of node 2's agent",
+    },
+    {
+      line: "pgraft ctl logs 2 --postgresql --follow",
+      does: "Follow its PostgreSQL",
+    },
+  ],
+  options: {
+    postgresql: flagOption({
+      short: "p",
+      help: "PostgreSQL's log instead of the agent's",
+    }),
+    lines: optionWithDefault(
+      wholeNumberType("N", 0, MAX_LOG_PAGE_LINES),
+      DEFAULT_LINES,
+      {
+        short: "n",
+        help: "How many past lines to print",
+        fallback: `default ${DEFAULT_LINES}`,
+      },
+    ),
+    follow: flagOption({
+      short: "f",
+      help: "Print new lines until Ctrl-C, also across the node's restarts",
+    }),
+  },
+  args: {
+    node: optionalArgument(NODE_TYPE, "The node; default the contacted one"),
+  },
+  run: async ({ options, args }, session) => {
+    const { client, io, output } = session;
+    const id = args.node ??
+      (await client.get(STATUS_RESPONSE, "/v1/status")).id;
+    const read = (after: string | null): Promise<LogPageJson> => {
+      const query = formatQuery({
+        postgresql: options.postgresql ? "true" : null,
+        lines: String(after === null ? options.lines : MAX_LOG_PAGE_LINES),
+        after,
+      });
+      return inspectMembers(
+        session,
+        LOG_PAGE_RESPONSE,
+        `/v1/nodes/${id}/logs${query}`,
+      );
+    };
+    const { lines, cursor, gap } = await read(null);
+    if (gap) {
+      await printNote(
+        session,
+        "Older lines can be read only on the node's machine",
+      );
+    }
+    if (options.follow || output === "table") await printLines(session, lines);
+    else await io.out(formatData(output, { lines }));
+    return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
+  },
+});
+
+async function showOrSetLevel(
+  session: CtlSession,
+  level: string | null,
+): Promise<number> {
+  const path = "/v1/log-level";
+  const answer = await session.client.call(
+    LOG_LEVEL_RESPONSE,
+    level === null ? { method: "GET", path, isIdempotent: true } : {
+      method: "PUT",
+      path,
+      body: { level: level === "configured" ? null : level },
+      isIdempotent: true,
+      isLocal: true,
+    },
+  );
+  const words =
+    `The node logs at level ${answer.level}; configured is ${answer.configured}`;
+  await printSuccess(session, answer, words);
+  return EXIT.ok;
+}
+
+/** The commands for the contacted node's log level and metrics. */
+export const PROCESS_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl log-level",
+    summary: "Show or set the contacted node's log level",
+    about: [
+      "The level applies until the node's process ends, whatever the configuration says; " +
+      "`configured` goes back to that.",
+    ],
+    examples: [
+      {
+        line: "pgraft ctl log-level debug",
+        does: "Log what helps to find a fault",
+      },
+      {
+        line: "pgraft ctl log-level configured",
+        does: "Log as configured again",
+      },
+    ],
+    options: {},
+    args: {
+      level: optionalArgument(LEVEL_TYPE, "The level; else it is shown"),
+    },
+    run: ({ args }, session) => showOrSetLevel(session, args.level),
+  }),
+  ctlCommand({
+    path: "ctl metrics",
+    summary: "Print the contacted node's metrics in Prometheus's format",
+    examples: [{
+      line: "pgraft ctl metrics --json",
+      does: "Print them as a list of samples",
+    }],
+    options: {},
+    args: {},
+    run: async (_call, session) => {
+      const stream = await session.client.call(v.unknown(), {
+        method: "GET",
+        path: "/metrics",
+        isIdempotent: true,
+        isStream: true,
+      });
+      invariant(stream instanceof ReadableStream, "the metrics have a body");
+      const text = await new Response(
+        stream.pipeThrough(new TransformStream(), {
+          signal: AbortSignal.any([
+            session.signal,
+            AbortSignal.timeout(session.timeoutMs),
+          ]),
+        }),
+      ).text();
+      const samples = [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map((
+        [, name, labels = "", value],
+      ) => ({ name, labels, value: Number(value) }));
+      await printResult(session, { samples }, escapeLines(text.trimEnd()));
+      return EXIT.ok;
+    },
+  }),
+  ctlCommand({
+    path: "ctl metrics reset",
+    summary: "Reset the node's counters and histograms to 0",
+    about: [
+      "Gauges are not reset, nor are the values of other components: Raft's indexes, " +
+      "the router's sessions, the process.",
+    ],
+    examples: [{
+      line: "pgraft ctl metrics reset",
+      does: "Before something is measured",
+    }],
+    options: {},
+    args: {},
+    run: async (_call, session) => {
+      const answer = await session.client.call(METRICS_RESET_RESPONSE, {
+        method: "POST",
+        path: "/v1/metrics/reset",
+        body: {},
+        isIdempotent: true,
+        isLocal: true,
+      });
+      await printSuccess(session, answer, "The node's counters were reset");
+      return EXIT.ok;
+    },
+  }),
+];

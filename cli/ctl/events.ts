@@ -1,20 +1,38 @@
 import * as v from "valibot";
-import { formatStreamItem } from "./output.ts";
 import type { StreamEvent } from "../../base/mod.ts";
-import { EVENT_KINDS, MAX_EVENTS } from "../../server/observe/mod.ts";
 import {
   JOURNAL_EVENT,
   NOTICE_EVENT,
   NOW_EVENT,
-} from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { flagOption, listOption, optionWithDefault } from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { choiceType, wholeNumberType } from "../text_types.ts";
-import { followEventStream } from "./follow.ts";
-import { formatQuery } from "./query.ts";
+} from "../../server/platform/http/schemas.ts";
+import {
+  EVENT_KINDS,
+  MAX_EVENTS,
+} from "../../server/platform/observe/event_journal.ts";
+import {
+  choiceType,
+  type CliCommand,
+  flagOption,
+  listOption,
+  optionalArgument,
+  optionWithDefault,
+  textType,
+  valueOption,
+  wholeNumberType,
+} from "../command.ts";
+import { escapeLine } from "../io.ts";
+import { formatQuery, parseEventData } from "./client.ts";
+import { KEY_WATCH_OPTIONS, watchKeys } from "./kv.ts";
+import { fetchNodeTable, fetchReplication } from "./nodes.ts";
+import { formatStreamItem } from "./output.ts";
 import { ctlCommand, type CtlSession, printNote } from "./session.ts";
-import { parseEventData } from "./validate.ts";
+import { fetchClusterStatus } from "./status.ts";
+import {
+  followEventStream,
+  printOrWatch,
+  WATCH_INTERVAL_OPTION,
+  type WatchOutput,
+} from "./watch.ts";
 
 const DEFAULT_LAST = 10;
 /** The length of the longest event kind. */
@@ -102,5 +120,59 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
         return null;
       },
     });
+  },
+});
+
+const VIEWS: ReadonlyMap<
+  string,
+  (session: CtlSession) => Promise<WatchOutput>
+> = new Map([
+  ["cluster", fetchClusterStatus],
+  ["status", fetchClusterStatus],
+  ["nodes", fetchNodeTable],
+  ["replication", fetchReplication],
+]);
+
+/** `pgraft ctl watch`. */
+export const WATCH_COMMAND: CliCommand = ctlCommand({
+  path: "ctl watch",
+  aliases: ["ctl monitor"],
+  summary:
+    "Watch the leader, the term and the members as the contacted node sees them",
+  about: [
+    "Without a terminal, each frame is a line of JSON. With a key prefix or an option for keys, it is pgraft ctl kv watch.",
+  ],
+  examples: [
+    { line: "pgraft ctl watch", does: "Refresh until Ctrl-C" },
+    {
+      line: "pgraft ctl watch replication --count 10 --interval 1",
+      does: "Sample the lag ten times",
+    },
+  ],
+  options: {
+    count: valueOption(wholeNumberType("N", 1), {
+      help: "End after this many frames",
+    }),
+    interval: WATCH_INTERVAL_OPTION,
+    ...KEY_WATCH_OPTIONS,
+  },
+  args: {
+    what: optionalArgument(
+      { ...textType("WHAT"), offer: [...VIEWS.keys()] },
+      "cluster (the default), status, nodes, replication, or a key prefix",
+    ),
+  },
+  run: ({ options, args: { what } }, session) => {
+    const { exact, from, previous, base64, interval, count } = options;
+    const view = VIEWS.get(what ?? "cluster");
+    if (!view || exact || previous || base64 || from !== null) {
+      return watchKeys(session, options, what);
+    }
+    return printOrWatch(
+      session,
+      interval,
+      () => view(session),
+      count ?? Infinity,
+    );
   },
 });

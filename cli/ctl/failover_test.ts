@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { HISTORY_RESPONSE } from "../../server/ha/schemas.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { HISTORY_RESPONSE } from "../../server/schemas/mod.ts";
 import {
   fakeProblem,
   type FakeResponder,

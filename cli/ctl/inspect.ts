@@ -1,13 +1,41 @@
 import type * as v from "valibot";
-import type { JsonOf } from "../../server/schemas/mod.ts";
-import { escapeLine } from "../style.ts";
-import type { CtlSession } from "./session.ts";
+import { formatRoundedBytes } from "../../base/mod.ts";
+import {
+  type SessionJson,
+  SESSIONS_RESPONSE,
+  SIGNAL_RESPONSE,
+  type SignalJson,
+  type SlotJson,
+  SLOTS_RESPONSE,
+} from "../../server/health/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import {
+  type CliCommand,
+  flagOption,
+  optionalArgument,
+  requiredArgument,
+  wholeNumberType,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
+import { confirmAction, YES_OPTION } from "./change.ts";
+import { formatQuery } from "./client.ts";
+import { tableLines } from "./output.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printResult,
+  printSuccess,
+} from "./session.ts";
 
 /** The width of output that does not follow a terminal's. */
 export const PLAIN_COLUMNS = 80;
 
 /** Characters that may take two columns. Too many is harmless: the line then ends early. */
 const WIDE = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}]/u;
+/** What the other columns leave of 80 for the names of member and slot. */
+const NAME_COLUMNS = 34;
+const MEMBER_COLUMNS = 14;
 
 /** Reads a route for which the contacted node asks other members. It may wait for one, so it gets the whole timeout. */
 export async function inspectMembers<S extends v.GenericSchema>(
@@ -35,3 +63,211 @@ export function fitColumns(text: string, columns: number): string {
   }
   return escaped;
 }
+
+function stateOf({ wal_status: status, active }: SlotJson): string {
+  if (status === "lost" || status === "unreserved") return status;
+  return active ? "active" : "inactive";
+}
+
+/** Formats slots as a table. */
+export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
+  const longest = Math.max(
+    "MEMBER".length,
+    ...slots.map(({ member }) => member.length),
+  );
+  const memberColumns = Math.min(MEMBER_COLUMNS, longest);
+  return tableLines(
+    ["MEMBER", "SLOT", "TYPE", "STATE", "KEEPS", "SAFE FOR"],
+    slots.map((slot) => [
+      fitColumns(slot.member, memberColumns),
+      fitColumns(slot.name, NAME_COLUMNS - memberColumns),
+      slot.type,
+      stateOf(slot),
+      formatRoundedBytes(slot.retained_bytes),
+      slot.safe_bytes === null
+        ? "-"
+        : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
+    ]),
+    paint,
+  );
+}
+
+/** `pgraft ctl replication slots`. */
+export const SLOTS_COMMAND: CliCommand = ctlCommand({
+  path: "ctl replication slots",
+  summary: "List the replication slots, and the WAL that they keep",
+  about: [
+    "pgraft_N is the slot for node N. Standbys hold such slots ready for a failover, so these are inactive. " +
+    "SAFE FOR is how much more WAL may be written before a slot is lost. It exits with 1 if a member could not be asked.",
+  ],
+  examples: [{
+    line: "pgraft ctl replication slots",
+    does: "List those of all members",
+  }],
+  options: {},
+  args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
+  run: async ({ args }, session) => {
+    const query = formatQuery({ node: args.node?.toString() ?? null });
+    const { slots, missing } = await inspectMembers(
+      session,
+      SLOTS_RESPONSE,
+      `/v1/slots${query}`,
+    );
+    await printResult(
+      session,
+      { slots },
+      slotLines(slots, session.paint).join("\n"),
+    );
+    if (missing.length === 0) return EXIT.ok;
+    throw new CommandFailure(
+      "The list is incomplete",
+      EXIT.failure,
+      missing.map(({ why }) => why),
+    );
+  },
+});
+
+/** What an operator wants done to a session that was listed. */
+export interface SessionOrder {
+  readonly kind: "cancel" | "terminate";
+  readonly target: SessionJson;
+}
+
+const NOT_ROLLED_BACK: readonly string[] = [
+  "Its commit is not rolled back: others can read it, and a failover may lose it.",
+  "Its client sees a broken connection, and no success.",
+];
+
+function consequences({ kind, target }: SessionOrder): readonly string[] {
+  if (kind === "terminate") {
+    return target.waits_for_standbys ? NOT_ROLLED_BACK : [
+      "Its client is disconnected, and what it has not committed is rolled back.",
+    ];
+  }
+  if (target.waits_for_standbys) {
+    return ["This is refused while it waits for its standbys."];
+  }
+  return [
+    target.state === "active"
+      ? "Its client gets an error, and stays connected."
+      : "This is refused, because it runs no statement.",
+  ];
+}
+
+/** Says what an order will do, in lines that are safe to print. */
+export function describeSessionOrder(order: SessionOrder): string[] {
+  const { kind, target: { pid, member, user, statement } } = order;
+  const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
+  return [
+    `${verb} session ${pid} of ${user ?? "autovacuum"} on ${member}`,
+    ...statement ? [`  ${statement.replaceAll(/\s+/g, " ")}`] : [],
+    ...consequences(order),
+  ].map((line) => fitColumns(line, PLAIN_COLUMNS));
+}
+
+/** Sends an order, and says what came of it. It applies only to the statement or session that was listed. */
+export async function sendSessionOrder(
+  { client }: CtlSession,
+  { kind, target }: SessionOrder,
+): Promise<{ body: SignalJson; lines: string[] }> {
+  const { pid, member_id: id } = target;
+  const [start, subject] = kind === "cancel"
+    ? [target.statement_start ?? "", `The statement of session ${pid}`]
+    : [target.session_start, `Session ${pid}`];
+  const body = await client.call(SIGNAL_RESPONSE, {
+    method: "POST",
+    path: `/v1/nodes/${id}/${kind}`,
+    body: { pid, start },
+    isIdempotent: false,
+    isLocal: true,
+    checkCommand: `pgraft ctl top ${id} --count 1`,
+  });
+  const outcome = body.ended
+    ? "has ended"
+    : "got the signal, but has not ended yet";
+  return {
+    body,
+    lines: [
+      `${subject} ${outcome}`,
+      ...body.waited_for_standbys ? NOT_ROLLED_BACK : [],
+    ],
+  };
+}
+
+async function findSession(
+  session: CtlSession,
+  node: number,
+  pid: number,
+): Promise<SessionJson> {
+  const { sessions: [found], missing } = await inspectMembers(
+    session,
+    SESSIONS_RESPONSE,
+    `/v1/sessions?node=${node}&pid=${pid}`,
+  );
+  if (found) return found;
+  throw new CommandFailure(
+    missing[0]?.why ?? `No client of node ${node} has the PID ${pid}`,
+    EXIT.failure,
+    ["Nothing was done; pgraft ctl top lists the sessions"],
+  );
+}
+
+function signalCommand(
+  kind: SessionOrder["kind"],
+  summary: string,
+  about: string,
+): CliCommand {
+  return ctlCommand({
+    path: `ctl ${kind}`,
+    summary,
+    about: [
+      about,
+      "It exits with 4 if the signal has had no effect after 2 s.",
+    ],
+    examples: [{
+      line: `pgraft ctl ${kind} 2 4711 --yes`,
+      does: "For the PID 4711 on node 2",
+    }],
+    options: {
+      yes: YES_OPTION,
+      dryRun: flagOption({ help: "Only say what would happen" }),
+    },
+    args: {
+      node: requiredArgument(NODE_TYPE, "The node that runs the session"),
+      pid: requiredArgument(
+        wholeNumberType("PID", 1),
+        "The session, as pgraft ctl top shows it",
+      ),
+    },
+    run: async ({ options, args: { node, pid } }, session) => {
+      const order = { kind, target: await findSession(session, node, pid) };
+      const plan = describeSessionOrder(order);
+      if (options.dryRun) {
+        await printResult(session, {
+          dry_run: true,
+          plan,
+          session: order.target,
+        }, plan.join("\n"));
+        return EXIT.ok;
+      }
+      await confirmAction(session, { lines: plan, yes: options.yes });
+      const { body, lines } = await sendSessionOrder(session, order);
+      await printSuccess(session, body, lines.join("\n"));
+      return body.ended ? EXIT.ok : EXIT.unknown;
+    },
+  });
+}
+
+/** `pgraft ctl cancel` and `terminate`. */
+export const SIGNAL_COMMANDS: readonly CliCommand[] = [
+  signalCommand(
+    "cancel",
+    "Cancel the statement that a session runs",
+    "The node refuses if the session waits for its standbys, because PostgreSQL would then report a commit that no standby holds. It also refuses one that may be about to commit.",
+  ),
+  signalCommand(
+    "terminate",
+    "End a session",
+    "Its client sees a broken connection. A commit that already waits for standbys is not rolled back, and not acknowledged either.",
+  ),
+];

@@ -1,42 +1,58 @@
-import { formatDuration, type ValueType } from "../../base/mod.ts";
+import {
+  formatDuration,
+  pause,
+  systemClock,
+  type ValueType,
+} from "../../base/mod.ts";
 import {
   LOG_APPEND_RESPONSE,
   LOG_ENTRIES_RESPONSE,
   LOG_ENTRY_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+  LOG_WAIT_RESPONSE,
+  type LogEntryJson,
+} from "../../server/kv/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/schemas.ts";
 import {
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
   flagOption,
   optionalArgument,
   optionWithDefault,
   requiredArgument,
-} from "../options.ts";
-import { textType, wholeNumberType } from "../text_types.ts";
-import { printEntries } from "./log_entries.ts";
-import { tailLog } from "./log_follow.ts";
-import { awaitEntry } from "./log_wait.ts";
+  textType,
+  wholeNumberType,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { type CtlClient, formatQuery } from "./client.ts";
+import { formatCell, formatStreamItem } from "./output.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
   FILE_OPTION,
+  formatPayload,
   payloadField,
   printPayload,
   readPayload,
   STALE_OPTION,
 } from "./payload.ts";
-import { formatQuery } from "./query.ts";
+import { ApiFailure } from "./problem.ts";
 import {
   ctlCommand,
   type CtlSession,
   printResult,
   printSuccess,
 } from "./session.ts";
-import { formatCell } from "./table.ts";
 
 const DEFAULT_LIMIT = 100;
 const DEFAULT_TAIL = 10;
 const INDEX_TYPE: ValueType<number> = wholeNumberType("INDEX", 1);
+/** How many entries are read at a time. */
+const PAGE = 100;
+/** The retry delay for an entry that was reported as applied but cannot be read yet. */
+const UNREAD_PAUSE_MS = 50;
+/** The length of one long poll. It is short, so that a dead node is noticed. */
+const WAIT_ROUND_MS = 1000;
 
 const APPEND: CliCommand = ctlCommand({
   path: "ctl log append",
@@ -220,3 +236,138 @@ export const LOG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   TAIL,
   WAIT,
 ];
+
+/**
+ * Prints entries of the log, a line each.
+ *
+ * @param session The session.
+ * @param entries The entries.
+ * @param base64 Whether to print their data in base64.
+ */
+async function printEntries(
+  { io, output }: CtlSession,
+  entries: readonly LogEntryJson[],
+  base64: boolean,
+): Promise<void> {
+  for (const entry of entries) {
+    await io.out(
+      output === "table"
+        ? `${
+          escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)
+        }\n`
+        : formatStreamItem(output, entry),
+    );
+  }
+}
+
+/** Options of {@linkcode tailLog}. */
+interface TailOptions {
+  /** The number of entries to print. */
+  readonly lines: number;
+  /** Whether to keep printing new entries. */
+  readonly follow: boolean;
+  readonly base64: boolean;
+}
+
+async function readPage(
+  { client }: CtlSession,
+  from: number | null,
+  limit: number,
+): Promise<JsonOf<typeof LOG_ENTRIES_RESPONSE>> {
+  const query = formatQuery({
+    from: from === null ? null : String(from),
+    limit: String(limit),
+  });
+  return await client.get(LOG_ENTRIES_RESPONSE, `/v1/log${query}`);
+}
+
+/** Prints all entries from an index on, and returns the next index. */
+async function printFrom(
+  session: CtlSession,
+  from: number,
+  base64: boolean,
+): Promise<number> {
+  let next = from;
+  for (;;) {
+    const page = await readPage(session, next, PAGE);
+    const { entries } = page;
+    await printEntries(session, entries, base64);
+    const last = entries.at(-1)?.index;
+    if (last === undefined || last < next) return next;
+    next = last + 1;
+    if (last >= page.last_index) return next;
+  }
+}
+
+async function follow(
+  session: CtlSession,
+  from: number,
+  base64: boolean,
+): Promise<number> {
+  const { client, signal } = session;
+  let next = from;
+  while (!signal.aborted) {
+    const there = await awaitEntry(client, next, session.timeoutMs);
+    if (there === null) continue;
+    const after = await printFrom(session, next, base64);
+    if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
+    next = after;
+  }
+  return EXIT.interrupted;
+}
+
+/**
+ * Prints the last entries of the log and, with `follow`, new ones.
+ *
+ * @param session The session.
+ * @param options The entries to print, and their encoding.
+ * @returns The exit code.
+ */
+async function tailLog(
+  session: CtlSession,
+  options: TailOptions,
+): Promise<number> {
+  const { lines, base64 } = options;
+  const ends = await readPage(session, null, 1);
+  const last = ends.last_index;
+  const first = ends.first_index;
+  const from = Math.max(1, first, last - lines + 1);
+  const next = last < from ? from : await printFrom(session, from, base64);
+  return options.follow ? await follow(session, next, base64) : EXIT.ok;
+}
+
+function isTimeout(error: unknown): boolean {
+  return error instanceof ApiFailure &&
+    error.problem.code === "outcome_unknown";
+}
+
+/**
+ * Waits for a log entry with one long poll.
+ *
+ * @param client The client.
+ * @param index The entry.
+ * @param longestMs The maximum wait.
+ * @returns The response, or null if the entry was not applied in time.
+ */
+async function awaitEntry(
+  client: CtlClient,
+  index: number,
+  longestMs: number,
+): Promise<{ readonly body: unknown } | null> {
+  const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
+  const timeoutMs = Math.max(1, Math.floor(roundMs));
+  const path = `/v1/log/wait?index=${index}&timeout_ms=${timeoutMs}`;
+  try {
+    // Disable retries: status 504 is an expected result here.
+    return {
+      body: await client.call(LOG_WAIT_RESPONSE, {
+        method: "GET",
+        path,
+        isIdempotent: false,
+      }),
+    };
+  } catch (error) {
+    if (isTimeout(error)) return null;
+    throw error;
+  }
+}

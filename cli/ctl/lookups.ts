@@ -1,17 +1,27 @@
-import { followWork, waitTimeoutOption } from "./progress.ts";
 import { type HostPort, parsedValue, type ValueType } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
   type MemberJson,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, type OptionValues, valueOption } from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { NODE_TYPE, resolveNodeNames } from "./node_names.ts";
+} from "../../server/ha/schemas.ts";
+import {
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
+  flagOption,
+  type OptionValues,
+  valueOption,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
 import { memberProblemLines } from "./postgres.ts";
-import { ctlCommand, type CtlSession, printResult } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printResult,
+  resolveNodeNames,
+} from "./session.ts";
+import { followWork, waitTimeoutOption } from "./status.ts";
 
 type MemberRole = "primary" | "standby" | "any";
 

@@ -1,22 +1,127 @@
 import {
   CLUSTER_RESPONSE,
+  MAINTENANCE_RESPONSE,
   MEMBER_TASK_RESPONSE,
   type MemberJson,
-} from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, optionalArgument, requiredArgument } from "../options.ts";
-import { escapeLine } from "../style.ts";
+} from "../../server/ha/schemas.ts";
+import {
+  choiceType,
+  type CliCommand,
+  flagOption,
+  optionalArgument,
+  requiredArgument,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
 import {
   ALWAYS_WAIT_OPTION,
+  checkAction,
   CONFIRM_OPTIONS,
+  type ConfirmFlags,
   mayProceed,
-} from "./confirmation.ts";
-import { followWork, waitTimeoutOption } from "./progress.ts";
-import { NODE_TYPE } from "./node_names.ts";
+} from "./change.ts";
+import { formatCell } from "./output.ts";
 import { formatMemberState } from "./postgres.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
-import { formatCell } from "./table.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printSuccess,
+} from "./session.ts";
+import { followWork, waitTimeoutOption } from "./status.ts";
+
+const RELOAD: CliCommand = ctlCommand({
+  path: "ctl reload",
+  aliases: ["ctl config reload"],
+  summary: "Reload PostgreSQL's configuration on a node, or on all",
+  examples: [{ line: "pgraft ctl reload --all", does: "Reload every node" }],
+  options: {
+    all: flagOption({
+      help: "Every node with PostgreSQL; the default without NODE",
+    }),
+    yes: flagOption({ help: "Has no effect: reload does not ask" }),
+  },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
+  run: async ({ options: { all }, args: { node } }, session) => {
+    if (all) exactlyOne([node !== null, all], "NODE and --all");
+    const nodes = node !== null
+      ? [node]
+      : standbysFirst(await readMembers(session));
+    return await runTaskOnNodes(session, nodes, {
+      kind: "reload",
+      inPlace: false,
+    });
+  },
+});
+
+const PASSWORD: CliCommand = ctlCommand({
+  path: "ctl password",
+  summary: "Give a node another password for replication",
+  about: [
+    "The node generates the password and does not reveal it. Replication connections with the old password " +
+    "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
+  ],
+  examples: [{
+    line: "pgraft ctl password --all",
+    does: "Every node, one after the other",
+  }],
+  options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
+  run: async ({ options: { all }, args: { node } }, session) => {
+    exactlyOne([node !== null, all], "NODE and --all");
+    const nodes = node !== null
+      ? [node]
+      : standbysFirst(await readMembers(session));
+    return await runTaskOnNodes(session, nodes, {
+      kind: "password",
+      inPlace: false,
+    });
+  },
+});
+
+const REINIT: CliCommand = ctlCommand({
+  path: "ctl reinit",
+  aliases: ["ctl replica rebuild"],
+  summary: "Replace a standby's data with a new clone",
+  about: [
+    "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
+    "waits until other standbys confirm them.",
+  ],
+  examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Clone node 3 again" }],
+  options: {
+    ...CONFIRM_OPTIONS,
+    wait: ALWAYS_WAIT_OPTION,
+    timeout: waitTimeoutOption(360),
+  },
+  args: { node: requiredArgument(NODE_TYPE, "The node's ID or name") },
+  run: async ({ options, args: { node } }, session) => {
+    if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
+      throw new CommandFailure(
+        `Node ${node} is the primary; switch over first`,
+        EXIT.failure,
+      );
+    }
+    const lines = [
+      `The data of node ${node} is replaced by a copy of the primary's.`,
+    ];
+    if (!await mayProceed(session, options, lines)) return EXIT.ok;
+    return await runTaskOnNodes(session, [node], {
+      kind: "reinit",
+      inPlace: false,
+    });
+  },
+});
+
+/** The commands that run a task on a node's PostgreSQL. */
+export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
+  RELOAD,
+  PASSWORD,
+  REINIT,
+];
+
+const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
+const NODE = requiredArgument(NODE_TYPE, "The node's ID or name");
+const SWITCHES_OVER =
+  "It is the primary: its sessions end, and a standby takes over first.";
 
 async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
   const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
@@ -153,91 +258,138 @@ function exactlyOne(given: readonly boolean[], words: string): void {
   throw new CommandFailure(`Give one of ${words}`, EXIT.usage);
 }
 
-const RELOAD: CliCommand = ctlCommand({
-  path: "ctl reload",
-  aliases: ["ctl config reload"],
-  summary: "Reload PostgreSQL's configuration on a node, or on all",
-  examples: [{ line: "pgraft ctl reload --all", does: "Reload every node" }],
-  options: {
-    all: flagOption({
-      help: "Every node with PostgreSQL; the default without NODE",
-    }),
-    yes: flagOption({ help: "Has no effect: reload does not ask" }),
+async function setMaintenance(
+  session: CtlSession,
+  { yes, dryRun }: ConfirmFlags,
+  node: number,
+  maintenance: boolean,
+): Promise<number> {
+  const { role } = await fetchDataMember(session, node);
+  const switches = maintenance && role === "primary";
+  if (dryRun && switches) await checkAction(session, { kind: "switchover" });
+  const lines = [
+    `Node ${node} gets ${maintenance ? "no new clients" : "clients again"}.`,
+    ...switches ? [SWITCHES_OVER] : [],
+  ];
+  if (!await mayProceed(session, { yes: yes || !switches, dryRun }, lines)) {
+    return EXIT.ok;
+  }
+  const answer = await session.client.call(MAINTENANCE_RESPONSE, {
+    method: "PUT",
+    path: `/v1/nodes/${node}/maintenance`,
+    body: { maintenance },
+    isIdempotent: true,
+    isLong: true,
+  });
+  if (!maintenance) await followMember(session, node, isMemberServing);
+  await printSuccess(
+    session,
+    answer,
+    `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`,
+  );
+  return EXIT.ok;
+}
+
+const MAINTENANCE: CliCommand = ctlCommand({
+  path: "ctl maintenance",
+  summary: "Turn a node's maintenance mode on or off",
+  about: [
+    "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
+    "confirms commits. A primary switches over first.",
+  ],
+  examples: [
+    { line: "pgraft ctl maintenance 2 on", does: "Before work on node 2" },
+    { line: "pgraft ctl maintenance 2 off", does: "After the work" },
+  ],
+  options: OPTIONS,
+  args: {
+    node: NODE,
+    state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
   },
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options: { all }, args: { node } }, session) => {
-    if (all) exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null
-      ? [node]
-      : standbysFirst(await readMembers(session));
-    return await runTaskOnNodes(session, nodes, {
-      kind: "reload",
-      inPlace: false,
-    });
-  },
+  run: ({ options, args: { node, state } }, session) =>
+    setMaintenance(session, options, node, state === "on"),
 });
 
-const PASSWORD: CliCommand = ctlCommand({
-  path: "ctl password",
-  summary: "Give a node another password for replication",
+const MAINTENANCE_ON: CliCommand = ctlCommand({
+  path: "ctl nodes maintenance-on",
+  aliases: ["ctl enable-maintenance"],
+  summary: "The same as pgraft ctl maintenance NODE on",
+  examples: [{
+    line: "pgraft ctl nodes maintenance-on 2",
+    does: "Before work on node 2",
+  }],
+  options: OPTIONS,
+  args: { node: NODE },
+  run: ({ options, args }, session) =>
+    setMaintenance(session, options, args.node, true),
+});
+
+const STOP: CliCommand = ctlCommand({
+  path: "ctl stop",
+  aliases: ["ctl cluster stop", "ctl nodes stop"],
+  summary: "Stop PostgreSQL on a node, and keep it stopped",
   about: [
-    "The node generates the password and does not reveal it. Replication connections with the old password " +
-    "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
+    "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl start, also after a reboot. " +
+    "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
+    "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
   ],
   examples: [{
-    line: "pgraft ctl password --all",
-    does: "Every node, one after the other",
+    line: "pgraft ctl stop 2",
+    does: "Before work on node 2's data disk",
   }],
-  options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options: { all }, args: { node } }, session) => {
-    exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null
-      ? [node]
-      : standbysFirst(await readMembers(session));
-    return await runTaskOnNodes(session, nodes, {
-      kind: "password",
-      inPlace: false,
-    });
-  },
-});
-
-const REINIT: CliCommand = ctlCommand({
-  path: "ctl reinit",
-  aliases: ["ctl replica rebuild"],
-  summary: "Replace a standby's data with a new clone",
-  about: [
-    "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
-    "waits until other standbys confirm them.",
-  ],
-  examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Clone node 3 again" }],
-  options: {
-    ...CONFIRM_OPTIONS,
-    wait: ALWAYS_WAIT_OPTION,
-    timeout: waitTimeoutOption(360),
-  },
-  args: { node: requiredArgument(NODE_TYPE, "The node's ID or name") },
+  options: OPTIONS,
+  args: { node: NODE },
   run: async ({ options, args: { node } }, session) => {
-    if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
-      throw new CommandFailure(
-        `Node ${node} is the primary; switch over first`,
-        EXIT.failure,
-      );
-    }
+    await checkAction(session, { kind: "stop", node });
+    const { role } = await fetchDataMember(session, node);
     const lines = [
-      `The data of node ${node} is replaced by a copy of the primary's.`,
+      `PostgreSQL stops on node ${node}, so the cluster survives one failure less.`,
+      ...role === "primary" ? [SWITCHES_OVER] : [],
     ];
     if (!await mayProceed(session, options, lines)) return EXIT.ok;
-    return await runTaskOnNodes(session, [node], {
-      kind: "reinit",
-      inPlace: false,
+    const answer = await session.client.call(MAINTENANCE_RESPONSE, {
+      method: "POST",
+      path: `/v1/nodes/${node}/stop`,
+      body: {},
+      isIdempotent: false,
+      checkCommand: "pgraft ctl status",
     });
+    // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
+    await followMember(
+      session,
+      node,
+      ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""),
+    );
+    await printSuccess(
+      session,
+      answer,
+      `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`,
+    );
+    return EXIT.ok;
   },
 });
 
-/** The commands that run a task on a node's PostgreSQL. */
-export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
-  RELOAD,
-  PASSWORD,
-  REINIT,
+const START: CliCommand = ctlCommand({
+  path: "ctl start",
+  aliases: [
+    "ctl cluster start",
+    "ctl nodes start",
+    "ctl nodes maintenance-off",
+    "ctl disable-maintenance",
+  ],
+  summary:
+    "End a node's maintenance, and start its PostgreSQL if it was stopped",
+  examples: [{ line: "pgraft ctl start 2", does: "After pgraft ctl stop 2" }],
+  options: OPTIONS,
+  args: { node: NODE },
+  run: ({ options, args }, session) =>
+    setMaintenance(session, options, args.node, false),
+});
+
+/** The commands that take a node out of service and back. */
+export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
+  MAINTENANCE,
+  MAINTENANCE_ON,
+  STOP,
+  START,
 ];

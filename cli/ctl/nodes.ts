@@ -1,43 +1,82 @@
-import { formatHostPort, parseHost, parseHostPort } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  formatRoundedBytes,
+  parseHost,
+  parseHostPort,
+} from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
+  JOIN_TOKEN_RESPONSE,
   KEY_RENEWED_RESPONSE,
   type MemberJson,
+  NEW_LEADER_RESPONSE,
   NODE_ADDED_RESPONSE,
   NODE_PROMOTED_RESPONSE,
   NODE_REMOVED_RESPONSE,
   type NodeJson,
   NODES_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+  SECRET_RESPONSE,
+} from "../../server/ha/schemas.ts";
+import { SNAPSHOT_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
+  choiceType,
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
   flagOption,
   optionalArgument,
   requiredArgument,
+  secondsType,
+  textType,
   valueOption,
-} from "../options.ts";
-import { choiceType, textType, wholeNumberType } from "../text_types.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
-import { NODE_ID_TYPE, NODE_TYPE } from "./node_names.ts";
-import {
-  hasPostgres,
-  POSTGRES_COLUMNS,
-  postgresCells,
-  stateCell,
-} from "./postgres.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
-import { formatElapsed } from "./status.ts";
+  wholeNumberType,
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { CONFIRM_OPTIONS, mayProceed } from "./change.ts";
 import {
   formatCell,
   type TableCell,
+  tableLines,
   tableLinesWithout,
   WIDE_OPTION,
-} from "./table.ts";
+} from "./output.ts";
+import {
+  formatMemberNotes,
+  hasPostgres,
+  memberProblemLines,
+  POSTGRES_COLUMNS,
+  postgresCells,
+  serviceLines,
+  stateCell,
+} from "./postgres.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_ID_TYPE,
+  NODE_TYPE,
+  printNote,
+  printResult,
+  printSuccess,
+  TARGET_TYPE,
+} from "./session.ts";
+import { formatElapsed } from "./status.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const MAX_PORT = 65535;
+/** Additional columns, shown if any member has PostgreSQL. */
+const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
+const MEMBER_COLUMNS = [
+  "MEMBER",
+  "ADDRESS",
+  "ROLE",
+  "STATE",
+  "TL",
+  "LAG",
+  "SYNC",
+];
+const MIN_LIFE_MS = 1000;
+const MAX_LIFE_MS = 7 * 86_400_000;
 
 const COLUMNS = [
   "ID",
@@ -50,9 +89,6 @@ const COLUMNS = [
   "ACTIVE",
   "LAST CONTACT",
 ];
-
-/** Additional columns, shown if any member has PostgreSQL. */
-const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
 
 function raftCells(node: NodeJson): TableCell[] {
   return [
@@ -363,4 +399,302 @@ export const NODES_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   REMOVE,
   PROMOTE,
   ROTATE_KEY,
+];
+
+/** A table of the members. */
+interface MemberView {
+  readonly columns: readonly string[];
+  readonly rows: (cluster: ClusterJson) => TableCell[][];
+}
+
+function listRow(
+  cluster: ClusterJson,
+  member: MemberJson,
+  prefix = "",
+): TableCell[] {
+  const { name, host, port, kind, role } = member;
+  return [
+    prefix + name,
+    host && port ? formatHostPort({ host, port }) : "-",
+    kind === "witness" ? kind : role,
+    stateCell(member),
+    ...postgresCells(cluster, member),
+  ];
+}
+
+/** Reports are of different moments and may form a cycle, so each member is taken once. */
+function topologyRows(cluster: ClusterJson): TableCell[][] {
+  const rank = (one: MemberJson): number =>
+    one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
+  const members = cluster.members.toSorted((a, b) => rank(a) - rank(b));
+  const left = new Set(members);
+  const branch = (member: MemberJson, depth: number): TableCell[][] =>
+    !left.delete(member) ? [] : [
+      listRow(cluster, member, depth === 0 ? "" : "+ ".padStart(2 * depth)),
+      ...members.filter((one) => one.upstream_id === member.id).flatMap((one) =>
+        branch(one, depth + 1)
+      ),
+    ];
+  return members.flatMap((member) => branch(member, 0));
+}
+
+function replicationRows({ members }: ClusterJson): TableCell[][] {
+  return members.filter(({ kind }) => kind === "data").map((member) => [
+    member.name,
+    stateCell(member),
+    formatCell(members.find(({ id }) => id === member.upstream_id)?.name),
+    formatCell(member.lsn),
+    ...[member.lag_bytes, member.replay_lag_bytes].map((bytes) =>
+      member.role === "standby" && typeof bytes === "number"
+        ? formatRoundedBytes(bytes)
+        : "-"
+    ),
+  ]);
+}
+
+async function fetchView(
+  { client, paint }: CtlSession,
+  { columns, rows }: MemberView,
+): Promise<WatchOutput> {
+  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { members } = cluster;
+  // Below the table, so that it fits 80 columns.
+  const notes = members.filter((one) => formatMemberNotes(one) !== "").map((
+    one,
+  ) => `${one.name}: ${formatMemberNotes(one)}`);
+  const lines = [
+    ...tableLines(columns, rows(cluster), paint),
+    "",
+    ...[...notes, ...memberProblemLines(cluster)].map(escapeLine),
+    ...serviceLines(cluster, paint),
+  ];
+  return {
+    body: { members },
+    text: lines.join("\n").trimEnd(),
+    exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader,
+  };
+}
+
+const REPLICATION_VIEW: MemberView = {
+  columns: ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
+  rows: replicationRows,
+};
+
+/** The output of `pgraft ctl replication status`. */
+export function fetchReplication(session: CtlSession): Promise<WatchOutput> {
+  return fetchView(session, REPLICATION_VIEW);
+}
+
+function viewCommand(
+  path: string,
+  aliases: readonly string[],
+  summary: string,
+  view: MemberView,
+): CliCommand {
+  return ctlCommand({
+    path,
+    aliases,
+    summary,
+    about: [
+      "It exits with 3 if the contacted node has no majority, because its view may then be out of date.",
+    ],
+    examples: [{
+      line: `pgraft ${path} --watch`,
+      does: "Refresh until Ctrl-C",
+    }],
+    options: { watch: WATCH_OPTION },
+    args: {},
+    run: ({ options }, session) =>
+      printOrWatch(session, options.watch, () => fetchView(session, view)),
+  });
+}
+
+/** The tables of the members' PostgreSQL. */
+export const MEMBER_LIST_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  viewCommand("ctl list", [], "List the members with their roles and lag", {
+    columns: MEMBER_COLUMNS,
+    rows: (cluster) => cluster.members.map((one) => listRow(cluster, one)),
+  }),
+  viewCommand("ctl topology", [], "Show who streams from whom", {
+    columns: MEMBER_COLUMNS,
+    rows: topologyRows,
+  }),
+  defineGroup({
+    path: "ctl replication",
+    summary: "Streaming between the members",
+    examples: [{
+      line: "pgraft ctl replication status",
+      does: "Show each standby's lag",
+    }],
+    options: {},
+  }),
+  viewCommand(
+    "ctl replication status",
+    [
+      "ctl replication-status",
+      "ctl show replication",
+      "ctl replica list",
+      "ctl replica status",
+    ],
+    "Show how much WAL each standby has yet to receive and to replay",
+    REPLICATION_VIEW,
+  ),
+];
+
+/** `pgraft ctl join-token`. */
+export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
+  path: "ctl join-token",
+  summary: "Create a token with which one new node joins",
+  about: [
+    "The token alone goes to standard output. Its bearer gets a copy of all data. " +
+    "Removing a member and pgraft ctl secret rotate revoke all unused tokens.",
+  ],
+  examples: [{
+    line: "pgraft ctl join-token",
+    does: "Make a token for pgraft init --join",
+  }],
+  options: {
+    expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
+      help: "How long the token is valid; else an hour",
+    }),
+  },
+  args: {},
+  run: async ({ options: { expires } }, session) => {
+    const body = await session.client.call(JOIN_TOKEN_RESPONSE, {
+      method: "POST",
+      path: "/v1/join-tokens",
+      body: expires === null ? {} : { expires_in_ms: expires },
+      isIdempotent: true,
+    });
+    await printResult(session, body, body.token);
+    const end = new Date(body.expires_at_ms).toISOString();
+    await printNote(
+      session,
+      `Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`,
+    );
+    return EXIT.ok;
+  },
+});
+
+async function printSecret(
+  session: CtlSession,
+  method: "GET" | "POST",
+): Promise<number> {
+  const answer = await session.client.call(SECRET_RESPONSE, {
+    method,
+    path: "/v1/secret",
+    ...(method === "POST" ? { body: {} } : {}),
+    isIdempotent: method === "GET",
+  });
+  await printResult(session, answer, escapeLine(answer.secret));
+  return EXIT.ok;
+}
+
+/** `pgraft ctl secret`. */
+export const SECRET_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+  defineGroup({
+    path: "ctl secret",
+    summary: "Show or change the secret that lets new nodes into the cluster",
+    examples: [{ line: "pgraft ctl secret show", does: "Print it" }],
+    options: {},
+  }),
+  ctlCommand({
+    path: "ctl secret show",
+    summary: "Print the secret that a node needs to join",
+    examples: [{
+      line: "pgraft ctl secret show > secret",
+      does: "Make the secret_file of a new node",
+    }],
+    options: {},
+    args: {},
+    run: (_call, session) => printSecret(session, "GET"),
+  }),
+  ctlCommand({
+    path: "ctl secret rotate",
+    summary: "Give the cluster another secret, and print it",
+    about: [
+      "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
+      "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
+    ],
+    examples: [{ line: "pgraft ctl secret rotate", does: "Change it" }],
+    options: {},
+    args: {},
+    run: (_call, session) => printSecret(session, "POST"),
+  }),
+];
+
+async function moveLeadership(
+  session: CtlSession,
+  path: string,
+  body: unknown,
+): Promise<number> {
+  const answer = await session.client.call(NEW_LEADER_RESPONSE, {
+    method: "POST",
+    path,
+    body,
+    isIdempotent: false,
+    // An election is local to the contacted node. A transfer goes through the Raft group.
+    isLocal: path === "/v1/election",
+  });
+  const words = `Node ${answer.leader_id} leads in term ${answer.term}`;
+  await printSuccess(session, answer, words);
+  return EXIT.ok;
+}
+
+/** The commands for Raft leadership and snapshots. */
+export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl transfer",
+    summary: "Hand the leadership of the Raft group to another node",
+    examples: [
+      { line: "pgraft ctl transfer", does: "Let the leader choose" },
+      { line: "pgraft ctl transfer 2", does: "Hand it to node 2" },
+    ],
+    options: {},
+    args: {
+      target: optionalArgument(
+        TARGET_TYPE,
+        "The new leader; by default the current leader chooses",
+      ),
+    },
+    run: ({ args }, session) =>
+      moveLeadership(
+        session,
+        "/v1/transfer",
+        args.target === null ? {} : { target: args.target },
+      ),
+  }),
+  ctlCommand({
+    path: "ctl election",
+    aliases: ["ctl force-election"],
+    summary: "Start a Raft election on the contacted node",
+    examples: [{
+      line: "pgraft ctl --api 10.0.0.2:8008 election",
+      does: "Make the node at 10.0.0.2 a candidate",
+    }],
+    options: {},
+    args: {},
+    run: (_call, session) => moveLeadership(session, "/v1/election", {}),
+  }),
+  ctlCommand({
+    path: "ctl snapshot",
+    summary: "Take a Raft snapshot on the contacted node",
+    examples: [{
+      line: "pgraft ctl snapshot",
+      does: "Take one on this machine's node",
+    }],
+    options: {},
+    args: {},
+    run: async (_call, session) => {
+      const answer = await session.client.call(SNAPSHOT_RESPONSE, {
+        method: "POST",
+        path: "/v1/snapshot",
+        body: {},
+        isIdempotent: false,
+        isLocal: true,
+      });
+      await printSuccess(session, answer, "A snapshot is being taken");
+      return EXIT.ok;
+    },
+  }),
 ];

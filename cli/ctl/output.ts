@@ -1,16 +1,24 @@
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+import { flagOption, type OptionSpec } from "../command.ts";
+import {
+  CommandFailure,
+  escapeLine,
+  EXIT,
+  type Paint,
+  type TextStyle,
+} from "../io.ts";
 
 /** The values of `--output`. */
 export const OUTPUT_FORMATS = ["table", "json", "yaml", "csv"] as const;
-/** How a command prints its result. */
-export type OutputFormat = typeof OUTPUT_FORMATS[number];
-/** A format for programs. */
-export type DataFormat = Exclude<OutputFormat, "table">;
-
 /** Texts that every version of YAML reads as a string without quotes. */
 const PLAIN_YAML = /^(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z_][\w.-]*$/i;
 /** Characters that JSON leaves as they are, but YAML forbids or takes for a line break. */
 const UNSAFE_IN_YAML = /[\x7f-\x9f\u2028\u2029\ufffe\uffff]/g;
+const GAP = "  ";
+
+/** How a command prints its result. */
+export type OutputFormat = typeof OUTPUT_FORMATS[number];
+/** A format for programs. */
+type DataFormat = Exclude<OutputFormat, "table">;
 
 /**
  * Formats a command's result.
@@ -99,3 +107,85 @@ function csvLines(body: unknown): string[] {
     ).join(",")
   );
 }
+
+/** A table cell: plain or styled text. */
+export type TableCell = string | {
+  readonly text: string;
+  readonly style: TextStyle;
+};
+
+/** Formats a value for display. A missing or empty value becomes a hyphen. */
+export function formatCell(value: string | number | null | undefined): string {
+  return String(value ?? "") || "-";
+}
+
+/** Formats a time in UTC, to the second. */
+export function formatUtc(atMs: number): string {
+  return new Date(atMs).toISOString().replace(/\.\d+Z$/, "Z");
+}
+
+function textOf(cell: TableCell): string {
+  return escapeLine(typeof cell === "string" ? cell : cell.text);
+}
+
+/** Counts code points instead of UTF-16 units, because names may contain any character. */
+function lengthOf(text: string): number {
+  return [...text].length;
+}
+
+/**
+ * Formats a table with aligned columns.
+ *
+ * @param header The columns' names.
+ * @param rows The rows.
+ * @param paint Applies styles.
+ * @returns The lines; control characters are escaped.
+ */
+export function tableLines(
+  header: readonly string[],
+  rows: readonly (readonly TableCell[])[],
+  paint: (style: TextStyle, text: string) => string,
+): string[] {
+  const widths = header.map((name, column) =>
+    rows.reduce(
+      (width, row) => Math.max(width, lengthOf(textOf(row[column] ?? ""))),
+      lengthOf(textOf(name)),
+    )
+  );
+  const headerCells = header.map((text): TableCell => ({
+    text,
+    style: "bold",
+  }));
+  return [headerCells, ...rows].map((row) =>
+    row.map((cell, column) => {
+      const text = textOf(cell);
+      const isLast = column === row.length - 1;
+      const padding = isLast
+        ? ""
+        : " ".repeat((widths[column] ?? 0) - lengthOf(text));
+      return (typeof cell === "string" ? text : paint(cell.style, text)) +
+        padding;
+    }).join(GAP).trimEnd()
+  );
+}
+
+/** Like {@linkcode tableLines}, without the columns that `hidden` names. */
+export function tableLinesWithout(
+  hidden: readonly string[],
+  header: readonly string[],
+  rows: readonly (readonly TableCell[])[],
+  paint: Paint,
+): string[] {
+  const isShown = (_: unknown, column: number): boolean =>
+    !hidden.includes(header[column] ?? "");
+  return tableLines(
+    header.filter(isShown),
+    rows.map((row) => row.filter(isShown)),
+    paint,
+  );
+}
+
+/** `--wide`. */
+export const WIDE_OPTION: OptionSpec<boolean> = flagOption({
+  help: "Show all columns, also beyond 80 characters",
+});

@@ -1,8 +1,11 @@
 import { Buffer } from "node:buffer";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import { flagOption, type OptionSpec, valueOption } from "../options.ts";
-import { escapeLines } from "../style.ts";
-import { FILE_TYPE } from "../text_types.ts";
+import {
+  FILE_TYPE,
+  flagOption,
+  type OptionSpec,
+  valueOption,
+} from "../command.ts";
+import { CommandFailure, escapeLines, EXIT } from "../io.ts";
 import { type CtlSession, printNote, readNamedFile } from "./session.ts";
 
 /** The argument that means standard input. */
@@ -40,7 +43,7 @@ interface PayloadSource {
 }
 
 /** Data in the API's format: text, or base64 if it is not valid UTF-8. */
-export type Payload =
+type Payload =
   | { readonly text: string }
   | { readonly base64: string };
 
@@ -134,7 +137,7 @@ export function payloadField(
  * @param name `value` or `data`.
  * @returns The bytes.
  */
-export function decodePayloadField(
+function decodePayloadField(
   from: PayloadFields,
   name: PayloadName,
 ): Uint8Array {

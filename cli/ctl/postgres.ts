@@ -4,9 +4,9 @@ import type {
   ExplainJson,
   HistoryRecordJson,
   MemberJson,
-} from "../../server/schemas/mod.ts";
-import { escapeLine, type Paint, type TextStyle } from "../style.ts";
-import { formatCell, type TableCell } from "./table.ts";
+} from "../../server/ha/schemas.ts";
+import { escapeLine, type Paint, type TextStyle } from "../io.ts";
+import { formatCell, type TableCell } from "./output.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */
 export const POSTGRES_COLUMNS: readonly string[] = [

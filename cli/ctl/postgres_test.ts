@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { formatRoundedBytes } from "../../base/mod.ts";
-import { CLUSTER_RESPONSE, type MemberJson } from "../../server/schemas/mod.ts";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
   formatMemberState,

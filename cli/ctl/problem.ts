@@ -1,6 +1,6 @@
 import * as v from "valibot";
-import { PROBLEM_RESPONSE } from "../../server/schemas/mod.ts";
-import { CommandFailure, EXIT, type FailureKind } from "../exit_codes.ts";
+import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
+import { CommandFailure, EXIT, type FailureKind } from "../io.ts";
 
 /** An error can also come from a proxy, so no field is required. */
 const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);

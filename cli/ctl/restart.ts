@@ -1,25 +1,55 @@
-import { RESTART_CHECK_RESPONSE } from "../../server/schemas/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
+  messageOf,
+  parseLsn,
+  pollUntil,
+  systemClock,
+  writeAll,
+} from "../../base/mod.ts";
+import {
+  CLUSTER_RESPONSE,
+  HISTORY_RESPONSE,
+  type HistoryRecordJson,
+  NODES_RESPONSE,
+  RESTART_CHECK_RESPONSE,
+} from "../../server/ha/schemas.ts";
+import { DRILL_RESPONSE } from "../../server/health/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import {
+  type CliCommand,
+  FILE_TYPE,
   flagOption,
   optionalArgument,
   type OptionValues,
   valueOption,
-} from "../options.ts";
+} from "../command.ts";
+import { versionText } from "../help.ts";
+import { CommandFailure, escapeLine, escapeLines, EXIT } from "../io.ts";
+import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./change.ts";
 import { moveRiskLines } from "./change_primary.ts";
-import { checkAction, mayProceed } from "./confirmation.ts";
 import { ROLE_TYPE } from "./lookups.ts";
-import { fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
-import { NODE_TYPE } from "./node_names.ts";
-import { waitTimeoutOption } from "./progress.ts";
+import {
+  fetchDataMember,
+  followMember,
+  isMemberServing,
+  runTaskOnNodes,
+} from "./member_tasks.ts";
+import { formatCell, formatUtc, tableLines } from "./output.ts";
+import { formatPhases } from "./postgres.ts";
+import { ApiFailure } from "./problem.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import {
   ctlCommand,
   type CtlSession,
+  NODE_TYPE,
   printNote,
+  printResult,
   printSuccess,
 } from "./session.ts";
+import { formatElapsed, waitTimeoutOption } from "./status.ts";
+
+const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "PROTOCOL", "POSTGRESQL"];
+/** The new primary records the gap shortly after it has opened. */
+const GAP_WAIT = { timeoutMs: 5000, everyMs: 100 };
 
 const OPTIONS = {
   all: flagOption({
@@ -164,5 +194,290 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
     return node === null || needsJob
       ? restartByJob(session, options, node)
       : restartOne(session, options, node);
+  },
+});
+
+interface NodeVersions {
+  readonly id: number;
+  readonly name: string;
+  readonly role: string;
+  readonly pgraft: string;
+  readonly protocol: number | null;
+  readonly postgresql: string | null;
+}
+
+async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
+  const { members } = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { nodes } = await client.get(NODES_RESPONSE, "/v1/nodes");
+  return members.map(({ id, name, kind, role, postgresql_version }) => {
+    const node = nodes.find((one) => one.id === id);
+    return {
+      id,
+      name,
+      role: kind === "witness" ? kind : role,
+      pgraft: node?.version ?? "",
+      protocol: node?.protocol ?? null,
+      postgresql: postgresql_version ?? null,
+    };
+  });
+}
+
+function versionLines(
+  nodes: readonly NodeVersions[],
+  { paint }: CtlSession,
+): string[] {
+  const rows = nodes.map(({ id, name, role, pgraft, protocol, postgresql }) =>
+    [id, name, role, pgraft, protocol, postgresql].map(formatCell)
+  );
+  return tableLines(COLUMNS, rows, paint);
+}
+
+/** A pre-release such as `1.0.0-rc.1` is older than its release. */
+function isOlder(version: string | null, other: string | null): boolean {
+  if (version === null || other === null) return false;
+  if (version.startsWith(`${other}-`)) return true;
+  return !other.startsWith(`${version}-`) &&
+    version.localeCompare(other, "en", { numeric: true }) < 0;
+}
+
+function isBehind(node: NodeVersions, other: NodeVersions): boolean {
+  return isOlder(node.pgraft, other.pgraft) ||
+    (node.protocol ?? 0) < (other.protocol ?? 0) ||
+    isOlder(node.postgresql, other.postgresql);
+}
+
+async function whyWait(
+  { client }: CtlSession,
+  id: number,
+): Promise<string | null> {
+  try {
+    await client.get(RESTART_CHECK_RESPONSE, `/v1/restart?node=${id}`);
+    return null;
+  } catch (error) {
+    if (error instanceof ApiFailure && error.problem.status === 409) {
+      return error.problem.detail;
+    }
+    throw error;
+  }
+}
+
+async function checkUpgrade(session: CtlSession): Promise<number> {
+  const nodes = await readVersions(session);
+  const ordered = nodes.toSorted((a, b) =>
+    Number(a.role === "primary") - Number(b.role === "primary")
+  );
+  const behind = ordered.filter((node) =>
+    nodes.some((other) => isBehind(node, other))
+  ).map(({ id }) => id);
+  const next = behind[0] ?? ordered[0]?.id;
+  if (next === undefined) {
+    throw new CommandFailure("The cluster has no members yet", EXIT.failure);
+  }
+  const why = await whyWait(session, next);
+  const lines = [
+    ...versionLines(nodes, session),
+    "",
+    behind.length === 0
+      ? `All nodes run the same versions. An upgrade begins with node ${next}`
+      : `Still to upgrade: ${behind.join(", ")}. Node ${next} is next`,
+    why === null ? "The cluster may go on" : `Wait: ${escapeLine(why)}`,
+  ];
+  const body = { nodes, behind, next, allowed: why === null, why };
+  await printSuccess(session, body, lines.join("\n"));
+  return why === null ? EXIT.ok : EXIT.failure;
+}
+
+/** `pgraft ctl upgrade --check`. */
+export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
+  path: "ctl upgrade",
+  summary: "Show each node's versions, and whether an upgrade may go on",
+  about: [
+    "It names the node to upgrade next, the primary last, and exits with 1 while that node must not be " +
+    "restarted. For a new major version of PostgreSQL, see pgraft upgrade.",
+  ],
+  examples: [{
+    line: "pgraft ctl upgrade --check",
+    does: "Before each node of an upgrade",
+  }],
+  options: { check: flagOption({ help: "Only check; required" }) },
+  args: {},
+  run: async ({ options: { check } }, session) => {
+    if (check) return await checkUpgrade(session);
+    throw new CommandFailure(
+      "Give --check: this command installs nothing",
+      EXIT.usage,
+      ["docs/upgrade.md has the steps of an upgrade"],
+    );
+  },
+});
+
+/** `pgraft ctl version`. */
+export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
+  path: "ctl version",
+  summary:
+    "Print the versions of this program and, if a node answers, of all members",
+  examples: [{
+    line: "pgraft ctl version",
+    does: "See which pgraft and PostgreSQL run where",
+  }],
+  options: {},
+  args: {},
+  run: async (_call, session) => {
+    const nodes = await readVersions(session).catch(async (error) => {
+      if (session.signal.aborted) throw error;
+      await printNote(
+        session,
+        `The members' versions are not known: ${messageOf(error)}`,
+      );
+      return null;
+    });
+    const program = versionText().trim();
+    await printResult(
+      session,
+      { program, nodes },
+      [program, ...nodes ? ["", ...versionLines(nodes, session)] : []].join(
+        "\n",
+      ),
+    );
+    return EXIT.ok;
+  },
+});
+
+interface DrillReport extends JsonOf<typeof DRILL_RESPONSE> {
+  readonly passed: boolean;
+  readonly problems: readonly string[];
+  /** From the failover until the old primary served again. */
+  readonly rejoin_ms: number | null;
+}
+
+function fetchMeasuredRecord(
+  { client, signal }: CtlSession,
+  epoch: number,
+): Promise<HistoryRecordJson | null> {
+  return pollUntil(async () => {
+    const { history } = await client.get(
+      HISTORY_RESPONSE,
+      "/v1/failover/history",
+    );
+    return history.find((one) => one.epoch === epoch && one.gap_ms !== null) ??
+      null;
+  }, { ...GAP_WAIT, clock: systemClock(), signal });
+}
+
+async function runDrill(session: CtlSession): Promise<DrillReport> {
+  const result = await session.client.call(DRILL_RESPONSE, {
+    method: "POST",
+    path: "/v1/drill",
+    body: {},
+    isIdempotent: false,
+    checkCommand: "pgraft ctl history",
+  });
+  const { crashed, primary, epoch } = result;
+  const openedMs = performance.now();
+  await printNote(
+    session,
+    `Node ${crashed} has crashed; node ${primary} is the primary`,
+  );
+  const notBack = await followMember(session, crashed, isMemberServing).then(
+    () => null,
+    messageOf,
+  );
+  const rejoinMs = notBack === null
+    ? Math.round(performance.now() - openedMs)
+    : null;
+  const record = await fetchMeasuredRecord(session, epoch).catch(() => null) ??
+    result.record;
+  const isKept = (parseLsn(record?.start_lsn ?? "") ?? 0) >
+    (parseLsn(result.acknowledged_lsn) ?? Infinity);
+  const problems = [
+    ...isKept
+      ? []
+      : ["The new primary is not known to have the last acknowledged commit"],
+    ...primary === crashed
+      ? ["No standby took over: the old primary came back"]
+      : [],
+    ...notBack === null ? [] : [notBack],
+  ];
+  return {
+    passed: problems.length === 0,
+    problems,
+    ...result,
+    record,
+    rejoin_ms: rejoinMs,
+  };
+}
+
+function reportText({ record, ...report }: DrillReport): string {
+  return escapeLines([
+    `Result:          ${report.passed ? "passed" : "FAILED"}`,
+    ...report.problems.map((one) => `Problem:         ${one}`),
+    `Crashed:         PostgreSQL on node ${report.crashed}`,
+    `New primary:     node ${report.primary}, in epoch ${report.epoch}`,
+    `Without writes:  ${formatElapsed(record?.gap_ms ?? null)}`,
+    `  ${formatPhases(record)}`,
+    `Last commit:     at ${report.acknowledged_lsn}; the new primary had WAL up to ${
+      record?.start_lsn ?? "-"
+    }`,
+    `Rejoined after:  ${formatElapsed(report.rejoin_ms)}`,
+  ].join("\n"));
+}
+
+/** `pgraft ctl drill`. */
+export const DRILL_COMMAND: CliCommand = ctlCommand({
+  path: "ctl drill",
+  summary:
+    "Rehearse a failover: crash the primary, measure the gap, and write a report",
+  about: [
+    "It is refused unless all members serve, commits wait for a standby, and one can take over at once. " +
+    "The new primary stays. The gap is measured by the nodes; your clients also need time to reconnect.",
+  ],
+  examples: [{
+    line: "pgraft ctl drill --dry-run",
+    does: "See whether a drill is safe now",
+  }, { line: "pgraft ctl drill --file drill.txt", does: "Do it" }],
+  options: {
+    file: valueOption(FILE_TYPE, {
+      help: "A new file for the report; by default pgraft-drill-TIME.txt",
+    }),
+    ...CONFIRM_OPTIONS,
+    timeout: waitTimeoutOption(30),
+  },
+  args: {},
+  run: async ({ options }, session) => {
+    const [primary] = await checkAction(session, { kind: "drill" });
+    const { name } = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+    if (
+      !await mayProceed(session, options, [
+        `PostgreSQL crashes on node ${primary}, the primary of ${name}. All its sessions end.`,
+        "As in any crash, unlogged tables are emptied, and the last commits of sessions",
+        "that have lowered synchronous_commit may be lost.",
+      ])
+    ) return EXIT.ok;
+    const time = formatUtc(session.io.now().getTime());
+    const path = options.file ?? `pgraft-drill-${time.replaceAll(":", "")}.txt`;
+    using file = await Deno.open(path, { write: true, createNew: true }).catch(
+      (error) => {
+        throw new CommandFailure(
+          `The report can't be written, so nothing was done: ${
+            messageOf(error)
+          }`,
+          EXIT.failure,
+          ["Name another file with --file"],
+        );
+      },
+    );
+    await writeAll(file, `Failover drill of ${name} at ${time}\n\n`);
+    const report = await runDrill(session).catch(async (error) => {
+      await writeAll(file, `Not finished: ${messageOf(error)}\n`);
+      throw error;
+    });
+    await writeAll(file, `${reportText(report)}\n`);
+    await printResult(session, report, reportText(report));
+    await printNote(
+      session,
+      `The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`,
+    );
+    if (session.signal.aborted) return EXIT.interrupted;
+    return report.passed ? EXIT.ok : EXIT.failure;
   },
 });

@@ -1,9 +1,12 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import { ROUTER_RESPONSE, type RouterJson } from "../../server/schemas/mod.ts";
+import {
+  ROUTER_RESPONSE,
+  type RouterJson,
+} from "../../server/platform/http/schemas.ts";
 import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { EXIT } from "../exit_codes.ts";
+import { EXIT } from "../io.ts";
+import { formatCell, tableLines } from "./output.ts";
 import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
-import { formatCell, tableLines } from "./table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];

@@ -1,45 +1,98 @@
-import { readCtlConfigFile, readNamedCluster } from "./named_clusters.ts";
-import { formatData, OUTPUT_FORMATS, type OutputFormat } from "./output.ts";
-import { messageOf } from "../../base/mod.ts";
+import { dirname, join, resolve } from "node:path";
 import {
-  CONFIG_FILE_VARIABLE,
-  findApiSocket,
-  readSecretFile,
-} from "../../server/config/mod.ts";
+  formatHostPort,
+  type HostPort,
+  messageOf,
+  nullIfMissing,
+  parsedValue,
+  parseHost,
+  parseHostPort,
+  type ValueType,
+} from "../../base/mod.ts";
+import { CLUSTER_RESPONSE, NODES_RESPONSE } from "../../server/ha/schemas.ts";
+import { type IniEntry, parseIni } from "../../server/platform/config/ini.ts";
+import { findApiSocket } from "../../server/platform/config/load.ts";
+import { readSecretFile } from "../../server/platform/config/secret_file.ts";
+import { CONFIG_FILE_VARIABLE } from "../../server/platform/config/sources.ts";
+import { readTextAsRoot } from "../../server/platform/os/root_files.ts";
 import {
+  type ArgumentTable,
+  type ArgumentValues,
+  choiceType,
   type CliCommand,
   type CliContext,
   type CommandDefinition,
   type CommandInput,
   defineCommand,
-} from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
-import type { Io } from "../io.ts";
-import {
-  type ArgumentTable,
-  type ArgumentValues,
+  FILE_TYPE,
   flagOption,
   listOption,
   type OptionTable,
   type OptionValues,
   optionWithDefault,
+  quoteInput,
+  secondsType,
+  textType,
   valueOption,
-} from "../options.ts";
-import { createPaint, escapeLine, escapeLines } from "../style.ts";
-import { choiceType, FILE_TYPE, secondsType, textType } from "../text_types.ts";
-import { API_ADDRESS_TYPE, type ApiAddress } from "./api_address.ts";
+  wholeNumberType,
+} from "../command.ts";
+import {
+  CommandFailure,
+  createPaint,
+  escapeLine,
+  escapeLines,
+  EXIT,
+  type Io,
+} from "../io.ts";
 import {
   type ApiEndpoint,
   type ClientTls,
   createCtlClient,
   type CtlClient,
 } from "./client.ts";
-import { resolveNodeNames, type WithNodeIds } from "./node_names.ts";
+import { formatData, OUTPUT_FORMATS, type OutputFormat } from "./output.ts";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
 /** A command that may wait long for its work gives up on a silent cluster after this time. */
 const LOOKUP_TIMEOUT_MS = 20_000;
 const HOUR_MS = 3_600_000;
+const KEYS = ["api", "name", "token_file", "ca_file", "cert_file", "key_file"];
+/** The port of `[api] listen` by default. */
+const DEFAULT_PORT = 8008;
+const MAX_NODE_ID = 1000;
+
+/** A node ID, for arguments that cannot take a name. */
+export const NODE_ID_TYPE: ValueType<number> = wholeNumberType(
+  "ID",
+  1,
+  MAX_NODE_ID,
+);
+
+/** A member's ID or name. {@linkcode resolveNodeNames} resolves names before the command runs. */
+export const NODE_TYPE: ValueType<number | NodeName> = {
+  placeholder: "NODE",
+  allowed: `${NODE_ID_TYPE.allowed}, or the name of a node`,
+  offer: "nothing",
+  parse: (text) =>
+    /^\d*$/.test(text)
+      ? NODE_ID_TYPE.parse(text)
+      : parsedValue({ nodeName: text }),
+};
+
+/** Like {@linkcode NODE_TYPE}, for the target of a switchover, failover or transfer. */
+export const TARGET_TYPE: ValueType<number | NodeName> = {
+  ...NODE_TYPE,
+  placeholder: "TARGET",
+};
+
+/** Parses an API address. The default port is 8008. Text that starts with a slash is a socket path. */
+const API_ADDRESS_TYPE: ValueType<ApiAddress> = {
+  placeholder: "HOST:PORT",
+  allowed:
+    "host:port, a URL or the path of a socket, such as 10.0.0.1:8008, https://[fd00::1]:8008 or /run/pgraft/api.sock",
+  offer: "nothing",
+  parse: (text) => parsedValue(parseApi(text)),
+};
 
 /** The options of every command of ctl. */
 export const CTL_OPTIONS = {
@@ -351,4 +404,192 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
         },
       ),
   });
+}
+
+/** How ctl reaches a cluster. */
+interface ClusterAccess {
+  readonly api: readonly ApiAddress[];
+  readonly clusterName?: string;
+  readonly tokenFile: string | null;
+  readonly caFile: string | null;
+  readonly certFile: string | null;
+  readonly keyFile: string | null;
+}
+
+/** Reads a configuration file; null if it is missing. Root follows no link that others can change. */
+async function readCtlConfigFile(
+  io: Io,
+  path: string,
+): Promise<string | null> {
+  if (io.isRoot) return await nullIfMissing(readTextAsRoot(path));
+  const bytes = await nullIfMissing(io.readFile(path));
+  return bytes && new TextDecoder().decode(bytes);
+}
+
+/**
+ * Reads a cluster's section of the user's ctl.conf. The section replaces all five options: a variable that is left
+ * over from another cluster must neither redirect the command nor send that cluster's token here.
+ *
+ * @throws {CommandFailure} If the file or the section is missing or wrong.
+ */
+async function readNamedCluster(
+  io: Io,
+  name: string,
+): Promise<ClusterAccess> {
+  const home = io.env["HOME"] || "/";
+  const path = join(
+    io.env["XDG_CONFIG_HOME"] || join(home, ".config"),
+    "pgraft",
+    "ctl.conf",
+  );
+  const { entries, errors: [error] } = parseIni(
+    await readCtlConfigFile(io, path) ?? "",
+  );
+  if (error) throw wrongLine(path, error, error.message);
+  const own = entries.filter(({ section }) => section === name);
+  const unknown = own.find(({ key }) => !KEYS.includes(key));
+  if (unknown) {
+    throw wrongLine(
+      path,
+      unknown,
+      `There is no key ${unknown.key}; allowed: ${KEYS.join(", ")}`,
+    );
+  }
+  const api = own.find(({ key }) => key === "api");
+  if (api === undefined) {
+    const known = entries.filter(({ key }) => key === "api").map((
+      { section },
+    ) => section);
+    throw new CommandFailure(
+      `${path} has no address for the cluster ${quoteInput(name)}`,
+      EXIT.usage,
+      [
+        `Add a section [${name}] with a line api = HOST:PORT`,
+        ...known.length > 0 ? [`It has ${known.join(", ")}`] : [],
+      ],
+    );
+  }
+  const fileOf = (wanted: string): string | null => {
+    const value = own.find(({ key }) => key === wanted)?.value;
+    return value
+      ? resolve(dirname(path), value.replace(/^~(?=\/)/, () => home))
+      : null;
+  };
+  const clusterName = own.find(({ key }) => key === "name")?.value;
+  return {
+    ...clusterName ? { clusterName } : {},
+    api: parseAddresses(path, api),
+    tokenFile: fileOf("token_file"),
+    caFile: fileOf("ca_file"),
+    certFile: fileOf("cert_file"),
+    keyFile: fileOf("key_file"),
+  };
+}
+
+function parseAddresses(path: string, entry: IniEntry): ApiAddress[] {
+  return entry.value.split(",").map((text) => {
+    const parsed = API_ADDRESS_TYPE.parse(text.trim());
+    if (parsed.ok) return parsed.value;
+    throw wrongLine(path, entry, `api takes ${API_ADDRESS_TYPE.allowed}`);
+  });
+}
+
+function wrongLine(
+  path: string,
+  { line }: Pick<IniEntry, "line">,
+  message: string,
+): CommandFailure {
+  return new CommandFailure(`${path}:${line}: ${message}`, EXIT.usage);
+}
+
+/** The address of a node's API: a TCP address or the path of a Unix socket. */
+type ApiAddress = {
+  /** `host:port`. */
+  readonly hostPort: string;
+  /** Null if the address has no scheme. */
+  readonly scheme: "http" | "https" | null;
+} | { readonly socket: string };
+
+function parseWithDefaultPort(text: string): HostPort | null {
+  const host = parseHost(text);
+  return host === null ? parseHostPort(text) : { host, port: DEFAULT_PORT };
+}
+
+function parseApi(text: string): ApiAddress | null {
+  if (text.startsWith("/")) return { socket: text };
+  const match = /^(?:(https?):\/\/)?([^/]+)\/?$/.exec(text);
+  const address = parseWithDefaultPort(match?.[2] ?? "");
+  if (match === null || address === null) return null;
+  const [, scheme] = match;
+  return {
+    hostPort: formatHostPort(address),
+    scheme: scheme === "http" || scheme === "https" ? scheme : null,
+  };
+}
+
+/** A member's name that is not yet resolved to its ID. */
+export interface NodeName {
+  readonly nodeName: string;
+}
+
+/** A command's values, with node names replaced by IDs. */
+type WithNodeIds<T> = {
+  readonly [K in keyof T]: T[K] extends infer V
+    ? V extends NodeName ? number : V
+    : never;
+};
+
+function isNodeName(value: unknown): value is NodeName {
+  return typeof value === "object" && value !== null && "nodeName" in value;
+}
+
+/**
+ * Looks a member up by its name. Unless a member has that name, `primary` stands for the primary.
+ *
+ * @param client The API client.
+ * @param name The name.
+ * @returns The member's ID.
+ * @throws {CommandFailure} When no member or more than one has that name.
+ */
+async function findNodeId(client: CtlClient, name: string): Promise<number> {
+  const { nodes: members } = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const [found, ...more] = members.filter((one) => one.name === name);
+  if (found !== undefined && more.length === 0) return found.id;
+  if (found === undefined && name === "primary") {
+    const { primary } = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+    if (primary) return primary.id;
+  }
+  const names = members.map(({ id, name }) => `${quoteInput(name)} (${id})`);
+  throw new CommandFailure(
+    found === undefined
+      ? `No node has the name ${quoteInput(name)}`
+      : `More than one node has the name ${quoteInput(name)}: give its number`,
+    EXIT.failure,
+    [
+      `The nodes are ${names.join(", ")}`,
+      "A cluster is named with --cluster, not by an argument",
+    ],
+    "not_found",
+  );
+}
+
+/**
+ * Replaces node names with IDs.
+ *
+ * @param client The API client. It is used only if a value is a name.
+ * @param values The parsed values.
+ * @returns The values with IDs.
+ * @throws {CommandFailure} When a name is not that of exactly one member.
+ */
+export async function resolveNodeNames<T extends object>(
+  client: CtlClient,
+  values: T,
+): Promise<WithNodeIds<T>> {
+  const numbered: Record<string, unknown> = {};
+  for (const [key, value] of Object.entries(values)) {
+    numbered[key] = isNodeName(value)
+      ? await findNodeId(client, value.nodeName)
+      : value;
+  }
+  return numbered as WithNodeIds<T>;
 }

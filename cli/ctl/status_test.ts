@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { CLUSTER_RESPONSE, STATUS_RESPONSE } from "../../server/schemas/mod.ts";
+import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
+import { STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   fakeProblem,
   type FakeResponder,

@@ -1,14 +1,23 @@
-import { RIGHTS } from "../../server/request/mod.ts";
 import {
   TOKEN_CREATED_RESPONSE,
   TOKEN_REVOKED_RESPONSE,
   type TokenJson,
   TOKENS_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { EXIT } from "../exit_codes.ts";
-import { requiredArgument, requiredOption, valueOption } from "../options.ts";
-import { choiceType, secondsType, textType } from "../text_types.ts";
+} from "../../server/ha/schemas.ts";
+import { RIGHTS } from "../../server/platform/http/problem.ts";
+import {
+  choiceType,
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
+  requiredArgument,
+  requiredOption,
+  secondsType,
+  textType,
+  valueOption,
+} from "../command.ts";
+import { EXIT } from "../io.ts";
+import { type TableCell, tableLines } from "./output.ts";
 import {
   ctlCommand,
   type CtlSession,
@@ -16,7 +25,6 @@ import {
   printResult,
   printSuccess,
 } from "./session.ts";
-import { type TableCell, tableLines } from "./table.ts";
 
 const MIN_LIFE_MS = 1000;
 const MAX_LIFE_MS = 36_500 * 86_400_000;

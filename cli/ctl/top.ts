@@ -1,16 +1,22 @@
 import { pause, systemClock } from "../../base/mod.ts";
-import type { CliCommand } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
 import {
+  choiceType,
+  type CliCommand,
   optionalArgument,
   optionWithDefault,
+  secondsType,
   valueOption,
-} from "../options.ts";
-import { choiceType, secondsType, wholeNumberType } from "../text_types.ts";
+  wholeNumberType,
+} from "../command.ts";
+import { CommandFailure, EXIT } from "../io.ts";
 import { fitColumns, PLAIN_COLUMNS } from "./inspect.ts";
-import { NODE_TYPE } from "./node_names.ts";
 import { formatData, formatStreamItem, type OutputFormat } from "./output.ts";
-import { ctlCommand, type CtlSession, printNote } from "./session.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  NODE_TYPE,
+  printNote,
+} from "./session.ts";
 import {
   fetchTopFrame,
   sessionsInView,

@@ -3,19 +3,20 @@ import {
   CLUSTER_RESPONSE,
   type ClusterJson,
   type MemberJson,
+} from "../../server/ha/schemas.ts";
+import {
   type SessionJson,
   SESSIONS_RESPONSE,
   type SessionsJson,
   type SlotJson,
   SLOTS_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import { createPaint } from "../style.ts";
-import { fitColumns, inspectMembers } from "./inspect.ts";
+} from "../../server/health/schemas.ts";
+import { createPaint } from "../io.ts";
+import { formatQuery } from "./client.ts";
+import { fitColumns, inspectMembers, slotLines } from "./inspect.ts";
+import { formatCell, type TableCell, tableLines } from "./output.ts";
 import { formatMemberState, postgresCells } from "./postgres.ts";
-import { formatQuery } from "./query.ts";
 import type { CtlSession } from "./session.ts";
-import { slotLines } from "./slots.ts";
-import { formatCell, type TableCell, tableLines } from "./table.ts";
 
 /** What the lower table of `top` can list. */
 export const TOP_VIEWS = [

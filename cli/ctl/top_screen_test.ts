@@ -1,12 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import {
-  CLUSTER_RESPONSE,
-  SESSIONS_RESPONSE,
-} from "../../server/schemas/mod.ts";
+import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
+import { SESSIONS_RESPONSE } from "../../server/health/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { createPaint } from "../style.ts";
+import { createPaint } from "../io.ts";
 import type { TopFrame } from "./top_frame.ts";
-import { pressTopKey, type TopScreen, topScreenLines } from "./top_screen.ts";
+import { pressTopKey, type TopScreen, topScreenLines } from "./top_live.ts";
 
 function frameOf(pids: readonly number[]): TopFrame {
   const evil = `\x1b[2J\x9b${"x".repeat(200)}`;

@@ -2,20 +2,21 @@ import {
   CATALOG_CHANGED_RESPONSE,
   DATABASES_RESPONSE,
   USERS_RESPONSE,
-} from "../../server/schemas/mod.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { CommandFailure, EXIT } from "../exit_codes.ts";
+} from "../../server/health/schemas.ts";
 import {
+  type CliCommand,
+  type CommandGroup,
+  defineGroup,
+  FILE_TYPE,
   flagOption,
   type OptionValues,
   requiredArgument,
+  textType,
   valueOption,
-} from "../options.ts";
-import { escapeLine } from "../style.ts";
-import { FILE_TYPE, textType } from "../text_types.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./confirmation.ts";
-import { promptForPassword } from "./password_prompt.ts";
-import { waitTimeoutOption } from "./progress.ts";
+} from "../command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { CONFIRM_OPTIONS, mayProceed, promptForPassword } from "./change.ts";
+import { formatCell, tableLines } from "./output.ts";
 import {
   ctlCommand,
   type CtlSession,
@@ -24,7 +25,7 @@ import {
   printSuccess,
   readNamedText,
 } from "./session.ts";
-import { formatCell, tableLines } from "./table.ts";
+import { waitTimeoutOption } from "./status.ts";
 
 const PASSWORD_BYTES = 18;
 /** Control characters, and those that clients replace or drop before they hash a password (SASLprep). */
@@ -79,7 +80,7 @@ async function sendWithPassword(
     );
   }
   // Imported lazily, so that other commands start faster.
-  const { createScramVerifier } = await import("../../server/postgres/mod.ts");
+  const { createScramVerifier } = await import("../../pg/instance/logins.ts");
   const answer = await session.client.call(CATALOG_CHANGED_RESPONSE, {
     method: "POST",
     path,

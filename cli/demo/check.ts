@@ -1,21 +1,20 @@
 import { messageOf, pollUntil, systemClock } from "../../base/mod.ts";
-import { tableLines } from "../ctl/table.ts";
-import { EXIT } from "../exit_codes.ts";
-import type { Io } from "../io.ts";
-import { createPaint, escapeLines } from "../style.ts";
+import { tableLines } from "../ctl/output.ts";
+import { createPaint, escapeLines, EXIT, type Io } from "../io.ts";
 import {
   DemoFailure,
   type DemoWaitOptions,
   isDemoHealthy,
   waitForDemoStatus,
 } from "./cluster.ts";
-import { connectToDemoPrimary, openDemoConnection } from "./connection.ts";
 import { formatSeconds } from "./screen.ts";
 import type { RunningDemo } from "./session.ts";
 import {
+  connectToDemoPrimary,
   type DemoLedger,
   type DemoRowCheck,
   type DemoWriter,
+  openDemoConnection,
   verifyDemoRows,
 } from "./writer.ts";
 

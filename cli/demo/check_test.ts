@@ -1,6 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { createPaint } from "../style.ts";
-import { systemIo } from "../mod.ts";
+import { createPaint, systemIo } from "../io.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
 
 const REPORT: DemoCheckReport = {

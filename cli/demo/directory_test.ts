@@ -1,13 +1,16 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { reserveDemoPorts } from "./ports.ts";
 import { freePorts, seededRandom, sendSignal } from "../../base/mod.ts";
+import {
+  processesUsing,
+  processStartTime,
+  reserveDemoPorts,
+} from "./cluster.ts";
 import {
   createDemoDirectory,
   removeDemoDirectory,
   removeStaleDemos,
-} from "./directory.ts";
-import { processesUsing, processStartTime } from "./processes.ts";
+} from "./session.ts";
 
 /** Starts a process under another program's name. It runs until it gets a signal. */
 async function startAs(

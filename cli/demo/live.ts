@@ -1,14 +1,16 @@
-import { messageOf, pause, systemClock } from "../../base/mod.ts";
-import { EXIT } from "../exit_codes.ts";
-import type { Io } from "../io.ts";
-import { createPaint, escapeLine } from "../style.ts";
-import { type DemoActionResult, runDemoAction } from "./actions.ts";
-import { openInBrowser } from "./browser.ts";
-import { connectToDemoPrimary } from "./connection.ts";
-import { readActions } from "./keys.ts";
-import { publishDemoStatus, readPageRequest } from "./page_requests.ts";
+import * as v from "valibot";
+import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
+import { readProblem } from "../ctl/problem.ts";
+import { createPaint, escapeLine, EXIT, type Io } from "../io.ts";
+import {
+  type DemoClusterStatus,
+  type DemoNodeProcess,
+  fetchDemoStatus,
+} from "./cluster.ts";
 import {
   clientReport,
+  DEMO_ACTIONS,
   type DemoAction,
   type DemoScreen,
   eventLine,
@@ -17,8 +19,7 @@ import {
   type ScreenEvent,
 } from "./screen.ts";
 import type { RunningDemo } from "./session.ts";
-import { type DemoClusterStatus, fetchDemoStatus } from "./view.ts";
-import { verifyDemoRows } from "./writer.ts";
+import { connectToDemoPrimary, verifyDemoRows } from "./writer.ts";
 
 const FRAME_MS = 200;
 /** How often the page's buttons are looked at, and how many looks lie between two reports to it. */
@@ -30,6 +31,15 @@ const CONNECT_TIMEOUT_MS = 500;
 const ROWS_AFTER = 30;
 
 const SHOW = { hideCursor: "\x1b[?25l", showCursor: "\x1b[?25h" } as const;
+/** A switchover answers within a minute. */
+const SWITCHOVER_TIMEOUT_MS = 75_000;
+/** How long a browser may take to start. */
+const OPEN_TIMEOUT_MS = 60_000;
+const CLOSE_TIMEOUT_MS = 1000;
+/** The page may call only members, so it talks to the demo through their key-value store. */
+const REQUEST_PATH = "/v1/kv/demo/request?stale=true";
+const STATUS_PATH = "/v1/kv/demo/status";
+const TIMEOUT_MS = 500;
 
 interface LiveState {
   readonly demo: RunningDemo;
@@ -258,4 +268,279 @@ export async function runInteractiveDemo(
     signal.removeEventListener("abort", end);
     if (io.outIsTerminal) await io.out(`${SHOW.showCursor}\n`);
   }
+}
+
+/** The result of an action: done, or refused with a reason. */
+type DemoActionResult =
+  | { readonly kind: "done"; readonly what: string }
+  | { readonly kind: "refused"; readonly why: string };
+
+function named(nodes: readonly DemoNodeProcess[]): string {
+  const ids = nodes.map(({ id }) => String(id));
+  return ids.length === 1
+    ? `node ${ids[0]} was`
+    : `nodes ${ids.join(", ")} were`;
+}
+
+async function switchOver(
+  nodes: readonly DemoNodeProcess[],
+): Promise<DemoActionResult> {
+  const node = nodes.find((one) => one.condition() === "running");
+  if (node === undefined) {
+    return { kind: "refused", why: "No node runs: bring one back" };
+  }
+  const response = await node.ask("/v1/switchover", {
+    method: "POST",
+    headers: { "content-type": "application/json" },
+    body: "{}",
+    signal: AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS),
+  });
+  const answer: unknown = await response.json();
+  if (response.ok) return { kind: "done", what: "the primary was changed" };
+  const why = readProblem(response.status, answer).body.detail ??
+    `status ${response.status}`;
+  return { kind: "refused", why: `There was no switchover: ${why}` };
+}
+
+/**
+ * Performs an action that the user requested.
+ *
+ * @param action The action.
+ * @param nodes The nodes.
+ * @param view The latest cluster status.
+ * @returns The result.
+ */
+async function runDemoAction(
+  action: Exclude<DemoAction, "quit">,
+  nodes: readonly DemoNodeProcess[],
+  view: DemoClusterStatus | null,
+): Promise<DemoActionResult> {
+  const primary = nodes.find(({ id }) => id === view?.primary?.id);
+  const refused = (why: string): DemoActionResult => ({ kind: "refused", why });
+  switch (action) {
+    case "switchover":
+      return await switchOver(nodes);
+    case "kill":
+      if (primary?.condition() !== "running") {
+        return refused(
+          "There is no primary to kill: wait, or bring nodes back",
+        );
+      }
+      await primary.kill();
+      return { kind: "done", what: `${named([primary])} killed` };
+    case "freeze":
+      if (primary?.condition() !== "running") {
+        return refused("There is no primary to freeze: wait, or thaw");
+      }
+      primary.freeze();
+      return { kind: "done", what: `${named([primary])} frozen` };
+    case "thaw": {
+      const frozen = nodes.filter((node) => node.condition() === "frozen");
+      if (frozen.length === 0) return refused("No node is frozen");
+      for (const node of frozen) node.thaw();
+      return { kind: "done", what: `${named(frozen)} thawed` };
+    }
+    case "back": {
+      const gone = nodes.filter((node) =>
+        ["killed", "ended"].includes(node.condition())
+      );
+      if (gone.length === 0) return refused("No node was killed");
+      for (const node of gone) node.start();
+      return { kind: "done", what: `${named(gone)} brought back` };
+    }
+  }
+}
+
+/** The action of a key, or of a line. */
+function actionOf(text: string): DemoAction | null {
+  const given = text.trim().toLowerCase();
+  return DEMO_ACTIONS.find(({ key, word }) => key === given || word === given)
+    ?.word ?? null;
+}
+
+async function* readKeys(): AsyncGenerator<string> {
+  const buffer = new Uint8Array(64);
+  for (
+    let count = await Deno.stdin.read(buffer);
+    count !== null;
+    count = await Deno.stdin.read(buffer)
+  ) yield* new TextDecoder().decode(buffer.subarray(0, count));
+}
+
+/** Control keys still send signals. */
+async function* readTerminal(): AsyncGenerator<DemoAction> {
+  Deno.stdin.setRaw(true, { cbreak: true });
+  try {
+    for await (const key of readKeys()) {
+      const action = actionOf(key);
+      if (action !== null) yield action;
+    }
+  } finally {
+    Deno.stdin.setRaw(false);
+  }
+}
+
+async function* readLines({ readLine, err }: Io): AsyncGenerator<DemoAction> {
+  for (let text = await readLine(); text !== null; text = await readLine()) {
+    for (const line of text.split("\n").filter((each) => each.trim() !== "")) {
+      const action = actionOf(line);
+      if (action !== null) yield action;
+      else {
+        const words = DEMO_ACTIONS.map(({ word }) => word).join(", ");
+        await err(`pgraft: commands are ${words}\n`);
+      }
+    }
+  }
+}
+
+/**
+ * Reads the user's actions: single keys from a terminal, otherwise one word per line.
+ *
+ * @param io The process's I/O.
+ * @param signal Restores the terminal mode when aborted.
+ * @returns The actions, to the end of the input.
+ */
+async function* readActions(
+  io: Io,
+  signal: AbortSignal,
+): AsyncGenerator<DemoAction> {
+  const isTerminal = io.inIsTerminal;
+  // A pending read cannot be cancelled, so restore the terminal mode here.
+  signal.addEventListener("abort", () => {
+    if (isTerminal) Deno.stdin.setRaw(false);
+  });
+  yield* isTerminal ? readTerminal() : readLines(io);
+}
+
+/** The program that opens an address; null if there is no desktop, or the browser would run as root. */
+function openerOf({ env, outIsTerminal }: Io): string | null {
+  if (env["BROWSER"] !== undefined) return env["BROWSER"] || null;
+  const hasDesktop = Boolean(env["DISPLAY"] || env["WAYLAND_DISPLAY"]);
+  return hasDesktop && outIsTerminal && Deno.uid() !== 0 ? "xdg-open" : null;
+}
+
+/** Returns whether there is such a program. */
+function startOpener(opener: string, address: string): boolean {
+  try {
+    new Deno.Command(opener, {
+      args: [address],
+      stdin: "null",
+      stdout: "null",
+      stderr: "null",
+      // Ctrl-C ends the demo, and not the browser.
+      detached: true,
+    }).spawn().unref();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Whether this process's user owns the other end of a loopback connection. */
+async function isOwnUser(from: number, to: number): Promise<boolean> {
+  const ends = [from, to].map((port) =>
+    `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`
+  ).join(" ");
+  const sockets = (await Deno.readTextFile("/proc/net/tcp")).split("\n");
+  const fields = sockets.find((line) => line.includes(ends))?.trim().split(
+    / +/,
+  );
+  return fields?.[7] === String(Deno.uid());
+}
+
+/**
+ * Opens the page in the user's browser. Every user of the machine can read a command line, so the browser gets an
+ * address without the token, which leads on to the page once, and only for this user.
+ *
+ * @param url The page, with its token.
+ * @param io The process's I/O.
+ * @param signal Ends the wait.
+ * @returns Whether a browser came.
+ */
+async function openInBrowser(
+  url: string,
+  io: Io,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const opener = openerOf(io);
+  if (opener === null) return false;
+  const came = Promise.withResolvers<boolean>();
+  const server: Deno.HttpServer<Deno.NetAddr> = Deno.serve({
+    hostname: "127.0.0.1",
+    port: 0,
+    onListen: () => {},
+  }, async (_request, { remoteAddr }) => {
+    if (!await isOwnUser(remoteAddr.port, server.addr.port)) {
+      return new Response("Use the address that pgraft demo shows", {
+        status: 403,
+      });
+    }
+    came.resolve(true);
+    return Response.redirect(url);
+  });
+  server.unref();
+  const clock = systemClock();
+  try {
+    return startOpener(opener, `http://127.0.0.1:${server.addr.port}/`) &&
+      await withTimeout(came.promise, {
+          clock,
+          timeoutMs: OPEN_TIMEOUT_MS,
+          signal,
+        }) !== null;
+  } finally {
+    // A shutdown waits for every connection, and anybody can keep one open.
+    await withTimeout(server.shutdown(), {
+      clock,
+      timeoutMs: CLOSE_TIMEOUT_MS,
+    });
+  }
+}
+
+/** What a button of the page asks for. */
+interface PageRequest {
+  /** Tells a new request from one that was carried out. */
+  readonly revision: number;
+  readonly action: Exclude<DemoAction, "quit">;
+}
+
+/** Null if no node answers, as in a failover. The caller asks again soon. */
+async function askRunningNode(
+  nodes: readonly DemoNodeProcess[],
+  path: string,
+  init: RequestInit = {},
+): Promise<unknown> {
+  const node = nodes.find((one) => one.condition() === "running");
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  return await node?.ask(path, { ...init, signal }).then((one) => one.json())
+    .catch(() => null) ?? null;
+}
+
+/** Reads the page's last request; null if there is none. */
+async function readPageRequest(
+  nodes: readonly DemoNodeProcess[],
+): Promise<PageRequest | null> {
+  const key = v.safeParse(
+    KV_GET_RESPONSE,
+    await askRunningNode(nodes, REQUEST_PATH),
+  );
+  if (!key.success) return null;
+  const { value, mod_revision: revision } = key.output;
+  if (value === "kill" || value === "freeze") {
+    return { revision, action: value };
+  }
+  if (value !== "mend") return null;
+  const isFrozen = nodes.some((one) => one.condition() === "frozen");
+  return { revision, action: isFrozen ? "thaw" : "back" };
+}
+
+/** Gives the page the line that says what the demo's client has seen. */
+async function publishDemoStatus(
+  nodes: readonly DemoNodeProcess[],
+  text: string,
+): Promise<void> {
+  await askRunningNode(nodes, STATUS_PATH, {
+    method: "PUT",
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify({ value: text }),
+  });
 }

@@ -1,12 +1,15 @@
 import { stripVTControlCharacters } from "node:util";
 import { formatRoundedBytes } from "../../base/mod.ts";
-import { type TableCell, tableLines } from "../ctl/table.ts";
-import { createPaint, type TextStyle } from "../style.ts";
-import type { DemoNodeCondition, DemoNodePorts } from "./node.ts";
-import type { DemoClusterStatus } from "./view.ts";
+import { type TableCell, tableLines } from "../ctl/output.ts";
+import { createPaint, type TextStyle } from "../io.ts";
+import type {
+  DemoClusterStatus,
+  DemoNodeCondition,
+  DemoNodePorts,
+} from "./cluster.ts";
 
 /** A node as it is shown. */
-export interface ScreenNode {
+interface ScreenNode {
   readonly id: number;
   readonly condition: DemoNodeCondition;
   readonly ports: Pick<DemoNodePorts, "postgres">;

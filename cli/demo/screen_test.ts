@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
-import { CLUSTER_RESPONSE } from "../../server/schemas/mod.ts";
+import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { createPaint } from "../style.ts";
+import { createPaint } from "../io.ts";
+import { parseDemoStatus } from "./cluster.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
-import { parseDemoStatus } from "./view.ts";
 
 const BODY = {
   term: 3,

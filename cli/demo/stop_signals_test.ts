@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { type DemoStopSignals, listenForDemoStop } from "./stop_signals.ts";
+import { type DemoStopSignals, listenForDemoStop } from "./demo.ts";
 
 async function withEnding(
   run: (ending: DemoStopSignals) => Promise<void>,

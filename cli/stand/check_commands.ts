@@ -6,7 +6,7 @@ import {
   present,
   systemClock,
 } from "../../base/mod.ts";
-import type { DemoRows } from "../demo/connection.ts";
+import type { DemoRows } from "../demo/writer.ts";
 import { machinesNamed, type StandCommand } from "./arguments.ts";
 import {
   fetchMachineView,

@@ -3,7 +3,7 @@ import {
   type DemoConnection,
   type DemoTarget,
   openDemoConnection,
-} from "../demo/connection.ts";
+} from "../demo/writer.ts";
 
 /** As patient as an application: it is the router's job to end a session with a lost primary. */
 const STATEMENT_TIMEOUT_MS = 90_000;

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { parseStandLayout } from "./layout.ts";
+import { parseStandLayout } from "./system.ts";
 
 Deno.test("a pg_leader.config gives the size and the addresses", () => {
   const text =

@@ -1,13 +1,15 @@
 import { join } from "node:path";
 import { pathExists, removeIfThere } from "../../base/mod.ts";
-import { killDemoProcesses } from "../demo/directory.ts";
+import { killDemoProcesses } from "../demo/session.ts";
 import {
   machinesNamed,
   numberArgument,
   type StandCommand,
 } from "./arguments.ts";
-import { damageWal, DISK_STATES, type DiskState } from "./disk.ts";
 import {
+  damageWal,
+  DISK_STATES,
+  type DiskState,
   MACHINE_PARTS,
   signalMachinePart,
   type StandMachine,

@@ -4,22 +4,33 @@
  *
  * @module
  */
+export type {
+  DemoNodeCondition,
+  DemoNodePorts,
+  DemoNodeProcess,
+} from "../demo/cluster.ts";
+export { type DemoStopSignals, listenForDemoStop } from "../demo/demo.ts";
+export type { DemoConnection, DemoRows, DemoTarget } from "../demo/writer.ts";
+export type { StandCommand } from "./arguments.ts";
+export type { StandClient, StandClients } from "./clients.ts";
 export {
-  type DemoStopSignals,
-  listenForDemoStop,
-} from "../demo/stop_signals.ts";
-export {
-  parseStandLine,
-  readStandScript,
-  runStandLine,
-  standHelp,
-} from "./interpreter.ts";
-export { parseStandLayout, STAND_PORTS, type StandLayout } from "./layout.ts";
-export { isMachineWhole, type StandMachine } from "./machine.ts";
+  damageWal,
+  DISK_STATES,
+  type DiskState,
+  isMachineWhole,
+  type StandClock,
+  type StandDisk,
+  type StandMachine,
+} from "./machine.ts";
+export type { StandLink, StandNetwork } from "./network.ts";
 export {
   isolateStand,
+  parseStandLine,
   printStandEvidence,
+  readStandScript,
   runStand,
+  runStandLine,
+  standHelp,
   type StandRequest,
 } from "./run.ts";
 export {
@@ -28,24 +39,9 @@ export {
   type StandOptions,
   startStand,
 } from "./stand.ts";
-export { StandRefusal } from "./system.ts";
-export type {
-  DemoConnection,
-  DemoRows,
-  DemoTarget,
-} from "../demo/connection.ts";
-export type {
-  DemoNodeCondition,
-  DemoNodePorts,
-  DemoNodeProcess,
-} from "../demo/node.ts";
-export type { StandCommand } from "./arguments.ts";
-export type { StandClient, StandClients } from "./clients.ts";
-export type { StandClock } from "./clock.ts";
 export {
-  damageWal,
-  DISK_STATES,
-  type DiskState,
-  type StandDisk,
-} from "./disk.ts";
-export type { StandLink, StandNetwork } from "./network.ts";
+  parseStandLayout,
+  STAND_PORTS,
+  type StandLayout,
+  StandRefusal,
+} from "./system.ts";

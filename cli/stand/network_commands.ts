@@ -1,5 +1,5 @@
-import { tableLines } from "../ctl/table.ts";
-import { createPaint } from "../style.ts";
+import { tableLines } from "../ctl/output.ts";
+import { createPaint } from "../io.ts";
 import {
   machinesNamed,
   numberArgument,

@@ -1,23 +1,44 @@
-import { messageOf } from "../../base/mod.ts";
-import { readNamedFile } from "../ctl/session.ts";
-import { createDemoDirectory, removeDemoDirectory } from "../demo/directory.ts";
-import { ownCommand } from "../demo/node.ts";
-import { findDemoPrograms } from "../demo/session.ts";
-import { listenForDemoStop } from "../demo/stop_signals.ts";
-import { EXIT } from "../exit_codes.ts";
-import type { Io } from "../io.ts";
-import { escapeLines } from "../style.ts";
 import {
-  readStandScript,
-  runStandLine,
-  runStandScript,
-} from "./interpreter.ts";
-import { parseStandLayout } from "./layout.ts";
-import { runStandPrompt } from "./prompt.ts";
-import { type Stand, type StandOptions, startStand } from "./stand.ts";
-import { enterPrivateNetwork, hasPrivateNetwork } from "./system.ts";
+  findNearestWord,
+  messageOf,
+  pause,
+  systemClock,
+} from "../../base/mod.ts";
+import { untilInterrupted } from "../ctl/change.ts";
+import { readNamedFile } from "../ctl/session.ts";
+import { ownCommand } from "../demo/cluster.ts";
+import { listenForDemoStop } from "../demo/demo.ts";
+import {
+  createDemoDirectory,
+  findDemoPrograms,
+  removeDemoDirectory,
+} from "../demo/session.ts";
+import { createPaint, escapeLines, EXIT, type Io } from "../io.ts";
+import { drawStand, numberArgument, type StandCommand } from "./arguments.ts";
+import { CHECK_COMMANDS } from "./check_commands.ts";
+import { MACHINE_PARTS } from "./machine.ts";
+import { MACHINE_COMMANDS } from "./machine_commands.ts";
+import { NETWORK_COMMANDS } from "./network_commands.ts";
+import {
+  fetchLeadingView,
+  type Stand,
+  type StandOptions,
+  startStand,
+} from "./stand.ts";
+import {
+  enterPrivateNetwork,
+  hasPrivateNetwork,
+  parseStandLayout,
+  StandRefusal,
+} from "./system.ts";
 
 const LOG_LINES = 25;
+const REDRAW_MS = 400;
+/** The header, the count of rows and a blank line. */
+const EXTRA_LINES = 3;
+const MAX_FRAMES = 3600;
+const FRAME_MS = 1000;
+const USAGE_WIDTH = 37;
 
 /** The command line of `pgraft stand`. */
 export interface StandRequest {
@@ -126,4 +147,181 @@ export async function runStand(
   } finally {
     release();
   }
+}
+
+/** Redraws the top of the terminal. The lines below scroll, and keep the cursor. */
+async function keepPicture(
+  stand: Stand,
+  io: Io,
+  signal: AbortSignal,
+): Promise<void> {
+  const below = `\x1b[${stand.machines.length + EXTRA_LINES + 1}r`;
+  while (!signal.aborted) {
+    const lines = [...await drawStand(stand, createPaint(io.color)), ""];
+    await io.out(
+      `\x1b7${below}\x1b[?7l${
+        lines.map((line, at) => `\x1b[${at + 1}H${line}\x1b[K`).join("")
+      }\x1b[?7h\x1b8`,
+    );
+    await pause(systemClock(), REDRAW_MS, signal);
+  }
+  await io.out("\x1b7\x1b[r\x1b8");
+}
+
+/** Reads commands from a terminal until exit or Ctrl-C. */
+async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
+  const ending = new AbortController();
+  if (io.outIsTerminal) {
+    await io.out(`\x1b[2J\x1b[${stand.machines.length + EXTRA_LINES + 1}H`);
+  }
+  // The terminal may close first.
+  const drawing = io.outIsTerminal &&
+    keepPicture(stand, io, ending.signal).catch(() => {});
+  try {
+    await stand.say(
+      `Try: brainsplit primary, then flush, then check. Type help for more.\nLogs: ${stand.root}/node1.log\nA shell inside: sudo nsenter -t ${Deno.pid} -n -m`,
+    );
+    for (let goesOn = true; goesOn;) {
+      await io.err("stand> ");
+      const line = await Promise.race([
+        io.readLine(),
+        untilInterrupted(stand.signal),
+      ]);
+      // An expectation compares with the roles before the fault.
+      if (!line?.startsWith("expect")) {
+        stand.roles = await fetchLeadingView(stand) ?? stand.roles;
+      }
+      goesOn = await runStandLine(stand, line ?? "exit").catch(
+        async (error) => {
+          await stand.say(messageOf(error));
+          return true;
+        },
+      );
+    }
+  } finally {
+    ending.abort();
+    await drawing;
+  }
+}
+
+const EXIT_COMMAND: StandCommand = {
+  names: ["exit", "quit", "q"],
+  usage: "",
+  help: "Stop, and remove everything",
+  run: () => {},
+};
+const SCRIPT: StandCommand = {
+  names: ["script"],
+  usage: "FILE",
+  help: "Run a file of these commands",
+  run: (stand, words) => runStandScript(stand, words.join(" ")),
+};
+
+const COMMANDS: readonly StandCommand[] = [
+  ...NETWORK_COMMANDS,
+  ...MACHINE_COMMANDS,
+  ...CHECK_COMMANDS,
+  {
+    names: ["watch"],
+    usage: "[N]",
+    help: "Print the picture, each second N times",
+    run: async (stand, [count = "1"]) => {
+      for (
+        let left = numberArgument(count, "a number", 1, MAX_FRAMES);
+        left > 0 && !stand.signal.aborted;
+        left--
+      ) {
+        await stand.say(
+          (await drawStand(stand, createPaint(false))).join("\n"),
+        );
+        if (left > 1) await pause(systemClock(), FRAME_MS, stand.signal);
+      }
+    },
+  },
+  SCRIPT,
+  {
+    names: ["help", "h", "?"],
+    usage: "",
+    help: "Print this",
+    run: ({ say }) => say(standHelp()),
+  },
+  EXIT_COMMAND,
+];
+
+/** Lists the commands. */
+export function standHelp(): string {
+  return [
+    ...COMMANDS.map(({ names, usage, help }) =>
+      `${names.join(", ")} ${usage}`.padEnd(USAGE_WIDTH) + help
+    ),
+    "NODES: 1,2 or primary (the default), leader, standby1, standby2, standbys, all",
+    `PART: ${MACHINE_PARTS.join(", ")}; by default all`,
+  ].join("\n");
+}
+
+/** Splits a line into its command and arguments; null for a blank line or a comment. */
+export function parseStandLine(
+  line: string,
+): { readonly command: StandCommand; readonly words: string[] } | null {
+  const words = line.trim().split(/\s+/);
+  const name = words.splice(0, words[0] === "expect" ? 2 : 1).join(" ");
+  if (name === "" || name.startsWith("#")) return null;
+  const command = COMMANDS.find(({ names }) => names.includes(name));
+  if (command?.usage === "" && words.length > 0) {
+    throw new StandRefusal(`${name} takes no arguments`);
+  }
+  if (command) return { command, words };
+  const meant = findNearestWord(name, COMMANDS.flatMap(({ names }) => names));
+  throw new StandRefusal(
+    `There is no command "${name}"; ${
+      meant ? `did you mean ${meant}` : "type help"
+    }`,
+  );
+}
+
+/** Runs one line. Returns false if it says exit. */
+export async function runStandLine(
+  stand: Stand,
+  line: string,
+): Promise<boolean> {
+  stand.signal.throwIfAborted();
+  const parsed = parseStandLine(line);
+  await parsed?.command.run(stand, parsed.words);
+  return parsed?.command !== EXIT_COMMAND;
+}
+
+/** Reads a script, and checks the names of its commands. */
+export async function readStandScript(path: string): Promise<string[]> {
+  const text = await Deno.readTextFile(path).catch((error) => {
+    throw new StandRefusal(`The script can't be read: ${messageOf(error)}`);
+  });
+  const lines = text.split("\n");
+  if (lines.some((line) => parseStandLine(line)?.command === SCRIPT)) {
+    throw new StandRefusal(
+      `${path} runs another script; copy its lines instead`,
+    );
+  }
+  return lines;
+}
+
+/** Runs a script up to its first failure. Words such as `primary` keep their meaning until `expect healthy`. */
+async function runStandScript(
+  stand: Stand,
+  path: string,
+): Promise<void> {
+  const startedMs = performance.now();
+  for (const [at, line] of (await readStandScript(path)).entries()) {
+    if (parseStandLine(line)) {
+      await stand.say(
+        `${
+          ((performance.now() - startedMs) / 1000).toFixed(1).padStart(5)
+        } s  ${line}`,
+      );
+    }
+    const goesOn = await runStandLine(stand, line).catch((error) => {
+      throw new Error(`${path}:${at + 1}: ${line}: ${messageOf(error)}`);
+    });
+    if (!goesOn) break;
+  }
+  await stand.say(`Passed: ${path}`);
 }

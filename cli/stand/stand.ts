@@ -1,33 +1,36 @@
 import { join } from "node:path";
-import { collectLogTails } from "../demo/cluster.ts";
 import {
   messageOf,
   type OsAccount,
   pollUntil,
   systemClock,
 } from "../../base/mod.ts";
-import { chownToAccount } from "../../server/os_user/mod.ts";
-import type { ClusterJson } from "../../server/schemas/mod.ts";
+import type { ClusterJson } from "../../server/ha/schemas.ts";
+import { chownToAccount } from "../../server/platform/os/root_files.ts";
+import { collectLogTails } from "../demo/cluster.ts";
+import {
+  createDemoDirectory,
+  findDemoPrograms,
+  removeStaleDemos,
+} from "../demo/session.ts";
 import {
   type DemoConnection,
   type DemoTarget,
   openDemoConnection,
-} from "../demo/connection.ts";
-import { createDemoDirectory, removeStaleDemos } from "../demo/directory.ts";
-import { findDemoPrograms } from "../demo/session.ts";
+} from "../demo/writer.ts";
 import {
   STAND_TABLE,
   type StandClients,
   startStandClients,
 } from "./clients.ts";
-import { removeStandDirectory } from "./disk.ts";
-import { STAND_PORTS, type StandLayout } from "./layout.ts";
 import {
   createStandMachine,
   fetchMachineView,
+  removeStandDirectory,
   type StandMachine,
 } from "./machine.ts";
 import { type StandNetwork, startStandNetwork } from "./network.ts";
+import { STAND_PORTS, type StandLayout } from "./system.ts";
 
 const DIRECTORY_PREFIX = "pgraft-stand-";
 /** Generous for a slow machine, and shorter than the patience of the clients. */

@@ -1,11 +1,11 @@
 import { wrapText } from "../../cli/mod.ts";
+import { quoteIniValue } from "../../server/platform/config/ini.ts";
+import { describeDefault } from "../../server/platform/config/report.ts";
 import {
-  describeDefault,
   FREE_SECTIONS,
   KNOWN_SETTINGS,
   type KnownSetting,
-  quoteIniValue,
-} from "../../server/config/mod.ts";
+} from "../../server/platform/config/setting_names.ts";
 
 const COMMENT_WIDTH = 78;
 const INTRODUCTION =

@@ -1,9 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  KNOWN_SETTINGS,
-  loadConfiguration,
-  type NodeConfig,
-} from "../../server/config/mod.ts";
+import { loadConfiguration } from "../../server/platform/config/load.ts";
+import type { NodeConfig } from "../../server/platform/config/node_config.ts";
+import { KNOWN_SETTINGS } from "../../server/platform/config/setting_names.ts";
 import { sampleConfiguration } from "./sample_config.ts";
 
 async function load(text: string): Promise<NodeConfig> {

@@ -1,6 +1,22 @@
-import { backoffMs, messageOf, pause, withTimeout } from "../../base/mod.ts";
+import {
+  backoffMs,
+  connectTo,
+  delayToNextTick,
+  type HostPort,
+  messageOf,
+  pause,
+  pollUntil,
+  withDeadline,
+  withTimeout,
+} from "../../base/mod.ts";
+import {
+  currentPrimary,
+  newestEpoch,
+  requiredStandbyCount,
+} from "../cluster/mod.ts";
 import {
   type AgentStep,
+  isEligible,
   isFenced,
   isPledging,
   isWaiting,
@@ -12,19 +28,24 @@ import {
 import { type AgentState, loadAgentState } from "./agent_state.ts";
 import { keepCheckpointed } from "./checkpoints.ts";
 import { proveConfiguration, reconcileConfig } from "./configuring.ts";
-import { updateDurableState } from "./durable_state_store.ts";
 import { executeStep } from "./execute_step.ts";
 import {
+  AGENT_POLL_MS,
+  heartbeatIntervalMs,
+  holdGuard,
+  pollIntervalMs,
+  releaseGuard,
+} from "./guarding.ts";
+import { cleanUpOrphans, dropOldData, endStaleJob } from "./job_runner.ts";
+import {
   clearFailures,
+  confirmClusterState,
+  expireView,
   logOnce,
   recordFailure,
   recordStart,
-} from "./failures.ts";
-import { holdGuard, releaseGuard } from "./guarding.ts";
-import { beatUntilStopped } from "./heartbeat.ts";
-import { dropOldData, endStaleJob } from "./job_runner.ts";
-import { expireView, setViewReusable } from "./latest_view.ts";
-import { confirmClusterState } from "./leader_contact.ts";
+  setViewReusable,
+} from "./latest_view.ts";
 import { reconcileLogicalSlots } from "./logical_slots.ts";
 import {
   keepNextStartClosed,
@@ -35,24 +56,50 @@ import {
 } from "./maintenance.ts";
 import { runPendingTask } from "./member_tasks.ts";
 import { observeNode, refreshView } from "./observe_node.ts";
-import { hurryStreaming } from "./observe_standby.ts";
-import { cleanUpOrphans } from "./orphans.ts";
-import { AGENT_POLL_MS, pollIntervalMs } from "./poll_interval.ts";
+import { hurryStreaming, recordSignOfLife } from "./observe_standby.ts";
 import type { Agent, AgentOptions } from "./ports.ts";
 import { probeUntilStopped } from "./probing.ts";
 import { reconcileHba } from "./reconcile_hba.ts";
-import { keepRegistered } from "./registering.ts";
-import { reportStopping } from "./report.ts";
+import { noteLateness, repeatOverdueReport, reportStopping } from "./report.ts";
 import { reconcileLogin, undoDrift } from "./server_files.ts";
-import { announceShutdown, stopRemovedServer } from "./shutdown.ts";
 import { closeServer } from "./standby_steps.ts";
-import { awaitHeldReaders } from "./stop_server.ts";
+import { awaitHeldReaders, stopServer } from "./stop_server.ts";
+import { rotatePassword, updateDurableState } from "./stores.ts";
 import { retainWal } from "./wal_supply.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
 /** The delay after a failed step. It doubles with each failure. */
 const RETRY = { firstMs: 50, maxMs: 2000 };
+/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
+const FOUNDING_FAILED_MS = 30_000;
+
+/**
+ * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
+ * measured failovers. But it keeps a waiting agent's observations apart. Without it each wake-up would query
+ * PostgreSQL again.
+ */
+const YOUNG_MS = 5;
+/** How long a stop waits for running work. */
+const STOP_TIMEOUT_MS = 2000;
+/** The interval between repeated log lines about waiting for a leader. */
+const LOG_INTERVAL_MS = 60_000;
+/** A report is overdue after this part of an election timeout. One tick later it is still in time. */
+const OVERDUE = 0.55;
+/** How long a shutdown waits for its announcement, and then for the new primary. */
+const LEAVE_TIMEOUT_MS = 1500;
+/** How long a switchover may be prepared. A container gets ten seconds for all of its stop. */
+const PREPARE_TIMEOUT_MS = 6000;
+/** When all nodes are stopped at once, the reports that say so arrive within this time. */
+const OTHERS_STOP_MS = 150;
+
+/** The poll interval of that wait. */
+const LEAVE_POLL_MS = 10;
+/** The interval between checks that a removed node's PostgreSQL is still stopped. */
+const REMOVED_POLL_MS = 1000;
+/** The interval between checks that the registration is current. */
+const REGISTER_INTERVAL_MS = 500;
+
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
 const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
   ...KEEPS_VIEW,
@@ -71,20 +118,6 @@ const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set([
   "clone",
   "rewind",
 ]);
-
-/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
-const FOUNDING_FAILED_MS = 30_000;
-
-/**
- * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
- * measured failovers. But it keeps a waiting agent's observations apart. Without it each wake-up would query
- * PostgreSQL again.
- */
-const YOUNG_MS = 5;
-/** How long a stop waits for running work. */
-const STOP_TIMEOUT_MS = 2000;
-/** The interval between repeated log lines about waiting for a leader. */
-const LOG_INTERVAL_MS = 60_000;
 
 /**
  * Starts the agent. It reconciles the local PostgreSQL with the replicated state, step by step, and reports its
@@ -328,4 +361,188 @@ async function noteFailure(agent: AgentState, failure: string): Promise<void> {
   expireView(agent);
   recordFailure(agent, failure);
   await agent.waker.sleep(backoffMs(agent.failures.count, RETRY));
+}
+
+/** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
+async function beatUntilStopped(agent: AgentState): Promise<void> {
+  const { options, stopping: { signal } } = agent;
+  let isPinging = false;
+  while (!signal.aborted) {
+    const intervalMs = heartbeatIntervalMs(options);
+    await pause(options.clock, intervalMs, signal);
+    if (signal.aborted) return;
+    const overdueMs = OVERDUE * options.electionTimeoutMs;
+    noteLateness(agent, intervalMs);
+    repeatOverdueReport(agent, overdueMs);
+    if (agent.guard.expectsHeartbeats) agent.guard.process?.beat();
+    if (isPinging) continue;
+    isPinging = true;
+    agent.tasks.own(
+      pingUnattendedUpstream(agent, overdueMs).finally(() => isPinging = false),
+    );
+  }
+}
+
+/**
+ * An idle primary without its agent sends nothing for seconds. If its postmaster answers, that counts as a message on
+ * the stream, so that a dead agent is not taken for a dead primary (R7).
+ */
+async function pingUnattendedUpstream(
+  agent: AgentState,
+  overdueMs: number,
+): Promise<void> {
+  const { observed: { view }, options, stopping } = agent;
+  const { ports, clock, electionTimeoutMs } = options;
+  const { upstream } = agent.durable.saved;
+  const member = ports.state().members.get(upstream?.id ?? 0);
+  if (view?.server.kind !== "standby" || !view.server.streaming) return;
+  if (!member || ports.silentMsOf(member.id) < overdueMs) return;
+  const sentAtMs = clock.nowMs();
+  const isAnswered = await withDeadline(
+    clock,
+    electionTimeoutMs,
+    stopping.signal,
+    (signal) => ping(member, signal),
+  ).catch(() => false);
+  if (!isAnswered || agent.durable.saved.upstream !== upstream) return;
+  recordSignOfLife(agent, sentAtMs);
+  expireView(agent);
+  agent.waker.wake();
+}
+
+/** The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing. */
+async function ping(address: HostPort, signal: AbortSignal): Promise<boolean> {
+  const connection = await connectTo(address, signal);
+  await connection.closeWrite().catch(() => {});
+  await connection.readable.pipeTo(new WritableStream(), { signal });
+  return true;
+}
+
+/**
+ * If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first.
+ */
+async function announceShutdown(
+  agent: AgentState,
+  onStop: "keep" | "stop",
+): Promise<void> {
+  if (agent.observed.view?.server.kind !== "primary") return;
+  const leaving = onStop === "keep"
+    ? reportAgentStopped(agent, true)
+    : handOver(agent);
+  const bounded = leaving.catch((error) => {
+    agent.options.log(
+      "info",
+      `Could not announce the shutdown: ${messageOf(error)}`,
+    );
+  });
+  await withTimeout(bounded, {
+    clock: agent.options.clock,
+    timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS),
+  });
+}
+
+/** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
+function hasSuccessor({ options: { ports } }: AgentState): boolean {
+  const state = ports.state();
+  const staying = [...state.members.values()].filter(({ id }) => {
+    const report = ports.reportOf(id);
+    return report?.role === "standby" && !report.isStopping;
+  });
+  const mayDegrade = state.mode === "quorum" && state.members.size === 2;
+  return staying.some(isEligible) &&
+    (mayDegrade || staying.length > requiredStandbyCount(state));
+}
+
+async function handOver(agent: AgentState): Promise<void> {
+  const { ports, id, clock } = agent.options;
+  if (!hasSuccessor(agent)) return;
+  await pause(clock, OTHERS_STOP_MS);
+  const { phase } = ports.state();
+  if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
+  if (!hasSuccessor(agent)) return;
+  const { epoch } = phase;
+  const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
+    pollUntil(() => holds() || null, {
+      clock,
+      timeoutMs,
+      everyMs: LEAVE_POLL_MS,
+    });
+  const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
+  await ports.propose({ type: "handover", epoch, target: null });
+  await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(agent));
+  if (!isOver() && !hasSuccessor(agent)) {
+    const number = ports.state().lastHandover;
+    return void await ports.propose({ type: "drop_handover", epoch, number });
+  }
+  // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
+  if (!isOver()) {
+    await ports.propose({
+      type: "attempt",
+      epoch: epoch + 1,
+      expected: { kind: "open", epoch },
+      attempt: { kind: "planned", target: null },
+      reason: "switchover",
+      detail: `Node ${id} is being stopped`,
+      lostAtMs: ports.wallMs(),
+      atMs: ports.wallMs(),
+    });
+  }
+  await until(LEAVE_TIMEOUT_MS, () => ports.state().phase.kind === "open");
+}
+
+/**
+ * Stops PostgreSQL on a removed node, where clients would read stale data. The data is kept.
+ */
+async function stopRemovedServer(agent: AgentState): Promise<void> {
+  const { instance } = agent.options;
+  if (await instance.isOccupied()) {
+    await stopServer(agent, "fast", "This node was removed from the cluster");
+  }
+  await agent.waker.sleep(REMOVED_POLL_MS);
+}
+
+/** Keeps the member and its address registered, and reports that its agent is back (R8). */
+async function keepRegistered(agent: AgentState): Promise<void> {
+  const { options, stopping } = agent;
+  const { clock, log } = options;
+  while (!stopping.signal.aborted) {
+    try {
+      if (agent.contact.isConfirmed) await registerOnce(agent);
+    } catch (error) {
+      log("info", `Could not register yet: ${messageOf(error)}`);
+    }
+    const delayMs = delayToNextTick(clock.nowMs(), REGISTER_INTERVAL_MS);
+    await pause(clock, delayMs, stopping.signal);
+  }
+}
+
+async function registerOnce(agent: AgentState): Promise<void> {
+  const { id, address, version, mode, ports } = agent.options;
+  const known = ports.state().members.get(id);
+  const { host, port } = address;
+  const { verifier } = agent.password.current;
+  const isKnown = known?.host === host && known.port === port &&
+    known.version === version &&
+    known.verifier === verifier;
+  const command = { type: "register", id, host, port, version, mode } as const;
+  if (agent.password.mustRotate) {
+    await rotatePassword(
+      agent,
+      (verifier) => ports.propose({ ...command, verifier }),
+    );
+    agent.waker.wake();
+  } else if (!isKnown) {
+    await ports.propose({ ...command, verifier });
+  } else if (known.away && !agent.stopping.signal.aborted) {
+    await reportAgentStopped(agent, false);
+  }
+}
+
+/** Reports to the cluster whether PostgreSQL runs without its agent on purpose. */
+async function reportAgentStopped(
+  agent: AgentState,
+  away: boolean,
+): Promise<void> {
+  const { id, ports } = agent.options;
+  await ports.propose({ type: "away", id, away });
 }

@@ -1,45 +1,66 @@
 import { createTasks, createWaker } from "../../base/mod.ts";
-import { createBarrierPart, type WithBarrier } from "./barrier.ts";
 import { createCheckpointsPart, type WithCheckpoints } from "./checkpoints.ts";
 import { createConfigPart, type WithConfig } from "./configuring.ts";
 import {
-  createDurablePart,
-  loadDurableState,
-  type WithDurable,
-} from "./durable_state_store.ts";
-import { createSincePart, type WithSince } from "./durations.ts";
-import { createFailuresPart, type WithFailures } from "./failures.ts";
-import { createGuardPart, type WithGuard } from "./guarding.ts";
-import { createJobsPart, type WithJobs } from "./job_runner.ts";
-import { createObservedPart, type WithObserved } from "./latest_view.ts";
-import { createContactPart, type WithContact } from "./leader_contact.ts";
+  createGuardPart,
+  createPollingPart,
+  type WithGuard,
+  type WithPolling,
+} from "./guarding.ts";
+import {
+  createJobsPart,
+  createPostmasterPart,
+  type WithJobs,
+  type WithPostmaster,
+} from "./job_runner.ts";
+import {
+  createBarrierPart,
+  createContactPart,
+  createFailuresPart,
+  createObservedPart,
+  createUnloggedPart,
+  type WithBarrier,
+  type WithContact,
+  type WithFailures,
+  type WithObserved,
+  type WithUnlogged,
+} from "./latest_view.ts";
 import {
   createLogicalSlotsPart,
   type WithLogicalSlots,
 } from "./logical_slots.ts";
-import { createLoginCheckPart, type WithLoginCheck } from "./login_checks.ts";
 import { createLoweringPart, type WithLowering } from "./lower_limits.ts";
 import { createMaintenancePart, type WithMaintenance } from "./maintenance.ts";
 import { createMemberTaskPart, type WithMemberTask } from "./member_tasks.ts";
 import { createPostgresPart, type WithPostgres } from "./observe_postgres.ts";
-import { createReplayPart, type WithReplay } from "./observe_standby.ts";
-import { createPostmasterPart, type WithPostmaster } from "./orphans.ts";
 import {
-  createPasswordPart,
-  loadMemberPassword,
-  type WithPassword,
-} from "./password_file.ts";
-import { createPollingPart, type WithPolling } from "./poll_interval.ts";
+  createReplayPart,
+  createUpstreamPart,
+  type WithReplay,
+  type WithUpstream,
+} from "./observe_standby.ts";
 import type { AgentOptions } from "./ports.ts";
 import { createProbePart, type WithProbe } from "./probing.ts";
-import { loadProvenConfig } from "./proven_config_store.ts";
 import { createHbaPart, type WithHba } from "./reconcile_hba.ts";
 import { createReportsPart, type WithReports } from "./report.ts";
-import { createFilesPart, type WithFiles } from "./server_files.ts";
-import { loadServerFiles } from "./server_files_store.ts";
-import { createUpstreamPart, type WithUpstream } from "./upstream_activity.ts";
+import {
+  createFilesPart,
+  createLoginCheckPart,
+  type WithFiles,
+  type WithLoginCheck,
+} from "./server_files.ts";
+import {
+  createDurablePart,
+  createPasswordPart,
+  loadDurableState,
+  loadMemberPassword,
+  loadProvenConfig,
+  loadServerFiles,
+  type WithDurable,
+  type WithPassword,
+} from "./stores.ts";
+import { createSincePart, type WithSince } from "./timing.ts";
 import { createWalSupplyPart, type WithWalSupply } from "./wal_supply.ts";
-import { createUnloggedPart, type WithUnlogged } from "./unlogged.ts";
 
 /**
  * The agent's in-memory state. Each part has one owner: the file that declares its `With…` interface. Only the owner

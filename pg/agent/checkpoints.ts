@@ -1,8 +1,8 @@
 import { messageOf, pause } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
 import { wantsCheckpoint } from "../policy/mod.ts";
-import type { WithDurable } from "./durable_state_store.ts";
 import type { WithObserved } from "./latest_view.ts";
+import type { WithDurable } from "./stores.ts";
 
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;

@@ -2,8 +2,8 @@ import { messageOf } from "../../base/mod.ts";
 import { type ConfigVersion, newestConfig } from "../cluster/mod.ts";
 import type { WithJobs } from "./job_runner.ts";
 import { isServerAnswering, isServerUp } from "./latest_view.ts";
-import { type ProvenConfig, saveProvenConfig } from "./proven_config_store.ts";
 import { updateServerFiles, type WithFiles } from "./server_files.ts";
+import { type ProvenConfig, saveProvenConfig } from "./stores.ts";
 
 /** How long a question about the configuration may take. */
 const QUERY_TIMEOUT_MS = 2000;

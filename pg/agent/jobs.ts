@@ -2,7 +2,6 @@ import { randomIdentity } from "../../base/mod.ts";
 import { type Epoch, type MemberId, slotName } from "../cluster/mod.ts";
 import type { AgentStep, DivergedWal } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { updateDurableState } from "./durable_state_store.ts";
 import {
   prepareToKeepOldData,
   recordCopyProgress,
@@ -10,8 +9,8 @@ import {
   setMustClone,
   startJob,
 } from "./job_runner.ts";
-import { loginOf } from "./password_file.ts";
 import { forgetServer } from "./stop_server.ts";
+import { loginOf, updateDurableState } from "./stores.ts";
 import { restoreSegment } from "./wal_supply.ts";
 
 /** How long a rewind may take. */

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { type Lateness, latenessAt, PUNCTUAL } from "./lateness.ts";
+import { type Lateness, latenessAt, PUNCTUAL } from "./timing.ts";
 
 /** The worst lateness after reports at these times. */
 function worstAfter(...atMs: readonly number[]): number {

@@ -18,7 +18,7 @@ import {
 } from "./latest_view.ts";
 import type { WithPostgres } from "./observe_postgres.ts";
 import { updateServerFiles } from "./server_files.ts";
-import { noteValue, type Since } from "./since.ts";
+import { noteValue, type Since } from "./timing.ts";
 
 /** How long the agent hurries a copy. One that takes longer waits for its consumer. */
 const HURRY_MS = 30_000;

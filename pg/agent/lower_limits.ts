@@ -6,8 +6,8 @@ import {
   resetConfigStatus,
   type WithConfig,
 } from "./configuring.ts";
-import type { WithDurable } from "./durable_state_store.ts";
 import { holdGuard, type WithGuard } from "./guarding.ts";
+import type { WithDurable } from "./stores.ts";
 
 /** How long the server may take to stop, to start and to promote. */
 const LOWER_TIMEOUT_MS = 60_000;

@@ -1,9 +1,9 @@
-import { noteValue, type Since } from "./since.ts";
-import { type Epoch, grantOf, newestEpoch } from "../cluster/mod.ts";
 import { messageOf } from "../../base/mod.ts";
+import { type Epoch, grantOf, newestEpoch } from "../cluster/mod.ts";
 import { isServerUp } from "./latest_view.ts";
 import { resumeReplay, takePausedReplayCheck } from "./observe_standby.ts";
 import { stopServer, type WithRunningServer } from "./stop_server.ts";
+import { noteValue, type Since } from "./timing.ts";
 
 /** The interval between checks of the server log's size. */
 const LOG_INTERVAL_MS = 2000;

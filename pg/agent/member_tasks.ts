@@ -2,9 +2,9 @@ import type { MemberTask, TaskOutcome } from "../cluster/mod.ts";
 import { refreshConfigStatus } from "./configuring.ts";
 import { setMustClone } from "./job_runner.ts";
 import { isServerUp } from "./latest_view.ts";
-import { requestPasswordRotation } from "./password_file.ts";
-import { noteValue, type Since } from "./since.ts";
 import { stopServer, type WithRunningServer } from "./stop_server.ts";
+import { requestPasswordRotation } from "./stores.ts";
+import { noteValue, type Since } from "./timing.ts";
 
 const DONE: TaskOutcome = { done: true, why: "" };
 /** A task that has not started within this time expires. */

@@ -3,7 +3,7 @@
  *
  * @module
  */
-export { keepAdoptedStandby } from "./adopted_standby.ts";
-export { startAgent } from "./agent.ts";
-export { isManaged, loadDurableState } from "./durable_state_store.ts";
-export type * from "./ports.ts";
+export * from "./agent.ts";
+export * from "./execute_step.ts";
+export * from "./ports.ts";
+export * from "./stores.ts";

@@ -16,12 +16,16 @@ import {
   usableSlotNames,
 } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { trackDurations, trackLostMs } from "./durations.ts";
-import { queueObservation, recordView } from "./latest_view.ts";
-import { noteKnownLeader, requestContact } from "./leader_contact.ts";
+import {
+  noteKnownLeader,
+  queueObservation,
+  recordView,
+  requestContact,
+} from "./latest_view.ts";
 import { observePostgres } from "./observe_postgres.ts";
 import { describeHbaFault, whyLoginsFail } from "./reconcile_hba.ts";
 import { broadcastReport } from "./report.ts";
+import { trackDurations, trackLostMs } from "./timing.ts";
 import { mayFetchWal } from "./wal_supply.ts";
 
 /**

@@ -1,8 +1,8 @@
+import type { Lsn } from "../../base/mod.ts";
 import {
   copyOfName,
   currentPrimary,
   isSlotName,
-  type Lsn,
   type MemberId,
   newestGrant,
   stallTimeoutMs,
@@ -21,6 +21,7 @@ import type {
   ServerView,
   WalEnd,
 } from "../policy/mod.ts";
+import { watchPostmasterExit, type WithPostmaster } from "./job_runner.ts";
 import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
 import type { WithLowering } from "./lower_limits.ts";
 import {
@@ -29,10 +30,9 @@ import {
   readWalEnd,
   type WithReplay,
 } from "./observe_standby.ts";
-import { watchPostmasterExit, type WithPostmaster } from "./orphans.ts";
 import { noteProbeAcknowledged, type WithProbe } from "./probing.ts";
 import { recordDrift } from "./server_files.ts";
-import { noteValue, type Since } from "./since.ts";
+import { noteValue, type Since } from "./timing.ts";
 
 /** The interval between checks for the oldest local WAL. */
 const OLDEST_WAL_INTERVAL_MS = 2000;

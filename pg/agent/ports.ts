@@ -1,11 +1,17 @@
-import type { Clock, HostPort, Random } from "../../base/mod.ts";
+import type {
+  Clock,
+  HostPort,
+  Lsn,
+  Random,
+  Tasks,
+  Waker,
+} from "../../base/mod.ts";
 import type {
   ClusterCommand,
   ClusterSettings,
   ClusterState,
   CommandResult,
   Epoch,
-  Lsn,
   MemberId,
   NamedHbaRule,
   SyncMode,
@@ -128,4 +134,13 @@ export interface Agent {
   report(): void;
   /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
   stop(onStop: "keep" | "stop"): Promise<void>;
+}
+
+/** What every part of the agent's state can use. These fields never change. */
+export interface AgentContext {
+  readonly options: AgentOptions;
+  readonly stopping: AbortController;
+  readonly waker: Waker;
+  /** Background work that a stop waits for. */
+  readonly tasks: Tasks;
 }

@@ -13,10 +13,8 @@ import {
 import { InstanceError } from "../instance/mod.ts";
 import type { AgentStep } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { recordBarrier } from "./barrier.ts";
-import { recordDataEpoch } from "./durable_state_store.ts";
 import { holdGuard } from "./guarding.ts";
-import { OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
+import { OBSERVE_TIMEOUT_MS, recordBarrier } from "./latest_view.ts";
 import { tryPromoteWithLowerLimits } from "./lower_limits.ts";
 import { recordLogins, recordSlots } from "./observe_postgres.ts";
 import { whilePromoting } from "./observe_standby.ts";
@@ -29,7 +27,8 @@ import {
   updateServerFiles,
 } from "./server_files.ts";
 import { closeServer } from "./standby_steps.ts";
-import { pollAgentCondition } from "./until.ts";
+import { recordDataEpoch } from "./stores.ts";
+import { pollAgentCondition } from "./timing.ts";
 
 /** How long a promotion may take before it counts as failed. */
 const PROMOTE_TIMEOUT_MS = 10_000;

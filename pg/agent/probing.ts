@@ -1,10 +1,5 @@
-import { delayToNextTick, pause } from "../../base/mod.ts";
-import {
-  isSameCopy,
-  type Lsn,
-  newestRule,
-  patienceMs,
-} from "../cluster/mod.ts";
+import { delayToNextTick, type Lsn, pause } from "../../base/mod.ts";
+import { isSameCopy, newestRule, patienceMs } from "../cluster/mod.ts";
 import {
   type PrimaryServer,
   type StandbyView,

@@ -2,8 +2,12 @@ import { messageOf } from "../../base/mod.ts";
 import type { HbaRuleSet, RulesFault } from "../instance/mod.ts";
 import type { WithJobs } from "./job_runner.ts";
 import { isServerAnswering, isServerUp } from "./latest_view.ts";
-import { checkClientLogins, wantedHbaRules } from "./login_checks.ts";
-import { updateServerFiles, type WithFiles } from "./server_files.ts";
+import {
+  checkClientLogins,
+  updateServerFiles,
+  wantedHbaRules,
+  type WithFiles,
+} from "./server_files.ts";
 
 /** The delay before the rules are checked again after an attempt that failed. */
 const RETRY_MS = 2000;

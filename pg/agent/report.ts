@@ -1,13 +1,14 @@
-import { type ClusterState, type Lsn, patienceMs } from "../cluster/mod.ts";
+import type { Lsn } from "../../base/mod.ts";
+import { type ClusterState, patienceMs } from "../cluster/mod.ts";
 import {
   type AgentReport,
   DISK_ROOM_BYTES,
   type LocalView,
   reportOf,
 } from "../policy/mod.ts";
-import { type Lateness, latenessAt, PUNCTUAL } from "./lateness.ts";
+import type { WithUnlogged } from "./latest_view.ts";
 import type { WithHba } from "./reconcile_hba.ts";
-import type { WithUnlogged } from "./unlogged.ts";
+import { type Lateness, latenessAt, PUNCTUAL } from "./timing.ts";
 
 /** Lateness of at least this much is logged. */
 const STARVED_MS = 400;

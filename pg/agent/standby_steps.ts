@@ -12,24 +12,26 @@ import {
 import { admitsNoQuery, InstanceError } from "../instance/mod.ts";
 import type { AgentStep, UpstreamMember } from "../policy/mod.ts";
 import type { AgentState } from "./agent_state.ts";
-import { forgetBarrier } from "./barrier.ts";
 import {
   configureStart,
   markStartPending,
   revertToProvenConfig,
 } from "./configuring.ts";
-import { recordDataEpoch, updateDurableState } from "./durable_state_store.ts";
-import { recordStart } from "./failures.ts";
 import { holdGuard } from "./guarding.ts";
-import { isServerAnswering, OBSERVE_TIMEOUT_MS } from "./latest_view.ts";
-import { resumeReplay } from "./observe_standby.ts";
+import {
+  forgetBarrier,
+  isServerAnswering,
+  OBSERVE_TIMEOUT_MS,
+  recordStart,
+} from "./latest_view.ts";
+import { recordNewUpstream, resumeReplay } from "./observe_standby.ts";
 import {
   recordRendered,
   setMayHaveBeenEmpty,
   updateServerFiles,
 } from "./server_files.ts";
 import { forgetServer, stopServer } from "./stop_server.ts";
-import { recordNewUpstream } from "./upstream_activity.ts";
+import { recordDataEpoch, updateDurableState } from "./stores.ts";
 
 /** How long the walreceiver has to end. */
 const CUT_TIMEOUT_MS = 5000;

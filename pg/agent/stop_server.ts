@@ -1,5 +1,10 @@
 import { pollUntil } from "../../base/mod.ts";
-import { forgetBarrier, type WithBarrier } from "./barrier.ts";
+import {
+  beginListingUnlogged,
+  forgetBarrier,
+  type WithBarrier,
+  type WithUnlogged,
+} from "./latest_view.ts";
 import { forgetPostgres, type WithPostgres } from "./observe_postgres.ts";
 import { forgetReplay } from "./observe_standby.ts";
 import { forgetProbe } from "./probing.ts";
@@ -9,7 +14,6 @@ import {
   recordRendered,
   setMayHaveBeenEmpty,
 } from "./server_files.ts";
-import { beginListingUnlogged, type WithUnlogged } from "./unlogged.ts";
 
 /** How long a standby's stop waits for the routers. A container gets ten seconds for all of its stop. */
 const HOLD_TIMEOUT_MS = 6000;

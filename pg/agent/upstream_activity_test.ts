@@ -5,7 +5,7 @@ import {
   probeUpstreamPort,
   recordUpstreamActivity,
   recordUpstreamPort,
-} from "./upstream_activity.ts";
+} from "./observe_standby.ts";
 
 const HOUR_MS = 3_600_000;
 

@@ -3,20 +3,19 @@
  *
  * @module
  */
-import { formatLsn, messageOf, withTimeout } from "../../base/mod.ts";
+import { formatLsn, type Lsn, messageOf, withTimeout } from "../../base/mod.ts";
 import {
   currentPrimary,
   type Epoch,
   hasCopy,
-  type Lsn,
   newestEpoch,
   newestRule,
   slotName,
 } from "../cluster/mod.ts";
 import type { WalFile } from "../instance/mod.ts";
 import type { AgentStep } from "../policy/mod.ts";
-import type { WithDurable } from "./durable_state_store.ts";
 import { isServerAnswering, type WithObserved } from "./latest_view.ts";
+import type { WithDurable } from "./stores.ts";
 
 /** The interval between two adjustments of the slots and of their limit. */
 const RETENTION_INTERVAL_MS = 2000;

@@ -1,14 +1,17 @@
 import { forEachInParallel } from "../../base/mod.ts";
 import { hasGapWithin, oldestNeededLsn } from "./catalog.ts";
-import { headOfHistory, timelineOfSegment } from "./history.ts";
 import {
   backupKeys,
   listWalObjects,
   type WalObject,
   walObjectKey,
 } from "./keys.ts";
-import type { ObjectStore } from "./object_store.ts";
-import type { WalArchive } from "./types.ts";
+import {
+  headOfHistory,
+  type ObjectStore,
+  timelineOfSegment,
+  type WalArchive,
+} from "./types.ts";
 
 const MAX_REMOVALS = 4;
 

@@ -1,11 +1,11 @@
 import { formatLsn } from "../../base/mod.ts";
-import { currentBackups } from "./catalog.ts";
-import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./key_ring.ts";
 import {
   commonBackupPolicy,
+  currentBackups,
   failedBackupJobs,
   REPEATED_FAILURES,
-} from "./schedule.ts";
+} from "./catalog.ts";
+import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
 const MAX_LAG_MS = 60_000;

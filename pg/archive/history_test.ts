@@ -5,7 +5,7 @@ import {
   sharedWalEnd,
   timelineEndLsn,
   timelineOfSegment,
-} from "./history.ts";
+} from "./types.ts";
 
 const HISTORY = [
   { timeline: 1, beginLsn: 0 },

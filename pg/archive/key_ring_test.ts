@@ -7,10 +7,9 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
+import { dueBackupTask } from "./catalog.ts";
 import { backupHealthOf } from "./health.ts";
-import { withKeys } from "./key_ring.ts";
-import { applyArchiveCommand } from "./reducer.ts";
-import { dueBackupTask } from "./schedule.ts";
+import { applyArchiveCommand, withKeys } from "./reducer.ts";
 import {
   type ArchiveCommand,
   type ArchiveState,

@@ -1,6 +1,5 @@
 import type { Lsn } from "../../base/mod.ts";
-import { parseWalHistory, type WalHistory } from "./history.ts";
-import type { ObjectStore } from "./object_store.ts";
+import { type ObjectStore, parseWalHistory, type WalHistory } from "./types.ts";
 
 /** A part of one segment file. */
 export interface WalRange {

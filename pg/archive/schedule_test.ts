@@ -11,7 +11,7 @@ import {
   commonBackupPolicy,
   dueBackupTask,
   expiredBackups,
-} from "./schedule.ts";
+} from "./catalog.ts";
 import { type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createWalScanner, hasOwnWalPages } from "./wal_records.ts";
+import { createWalScanner, hasOwnWalPages } from "./restore_plan.ts";
 
 const PAGE = 8192;
 const SEGMENT = 2 * PAGE;

@@ -36,7 +36,7 @@ import {
   DATA_PAGE_BYTES,
   databaseOfMainFork,
   isPageUnchanged,
-} from "./pages.ts";
+} from "./unpack.ts";
 
 const PART_BYTES = 8 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;
@@ -50,7 +50,7 @@ const CONTROL_FILE = "global/pg_control";
 const CLOCK = systemClock();
 
 /** Options of {@linkcode copyBaseBackup}. */
-export interface BaseBackupOptions
+interface BaseBackupOptions
   extends Pick<BackupManifest, "major" | "superuser" | "config"> {
   readonly id: string;
   readonly store: ObjectStore;

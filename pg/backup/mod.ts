@@ -4,8 +4,7 @@
  * @module
  */
 export * from "./base_backup.ts";
-export type { BackupManifest, BackupProgress } from "./manifest.ts";
-export { verifyPageChecksums } from "./pages.ts";
+export * from "./manifest.ts";
 export * from "./recovery.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";

@@ -1,6 +1,26 @@
 import type { ConfigureCommand } from "./commands.ts";
-import type { Transition } from "./transition.ts";
-import { type ClusterState, type ConfigVersion, MAX_CONFIGS } from "./types.ts";
+import {
+  type ClusterState,
+  type ConfigVersion,
+  type EpochEndReason,
+  MAX_CONFIGS,
+  type Transition,
+} from "./types.ts";
+
+/** The default of `stall_timeout`. */
+export const DEFAULT_STALL_TIMEOUT_MS = 5000;
+
+/** The failures in which the primary's machine and its PostgreSQL were alive. */
+const STALL_REASONS: readonly EpochEndReason[] = [
+  "postmaster_hung",
+  "disk_hung",
+  "unreachable",
+];
+
+/** How long a failover for such a reason counts. */
+const REMEMBERED_MS = 600_000;
+
+const MAX_DOUBLINGS = 4;
 
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
@@ -37,4 +57,40 @@ export function addConfig(
     seeded: true,
     maximumLagBytes,
   };
+}
+
+/** Whether an epoch ends, or would end, although its primary is alive. */
+export function isStall(reason: EpochEndReason): boolean {
+  return STALL_REASONS.includes(reason);
+}
+
+/** The cluster's `stall_timeout`. */
+export function stallTimeoutMs(state: ClusterState): number {
+  return newestConfig(state)?.cluster.stallTimeoutMs ??
+    DEFAULT_STALL_TIMEOUT_MS;
+}
+
+/**
+ * How long a primary that is slow but alive gets now. If such failovers repeat, the cause is not in one node, and
+ * each of them only ends all sessions. So from the second on, each doubles the time (R39).
+ */
+export function patienceMs(state: ClusterState, wallMs: number): number {
+  const recent = state.history.filter(({ reason, detectedAtMs }) =>
+    isStall(reason) && Math.abs(wallMs - detectedAtMs) < REMEMBERED_MS
+  );
+  const doublings = Math.min(Math.max(0, recent.length - 1), MAX_DOUBLINGS);
+  return stallTimeoutMs(state) * 2 ** doublings;
+}
+
+/** Says that the cluster is more patient than its setting; null if it is not. */
+export function describePatience(
+  state: ClusterState,
+  wallMs: number,
+): string | null {
+  const [nowMs, setMs] = [patienceMs(state, wallMs), stallTimeoutMs(state)];
+  return nowMs === setMs
+    ? null
+    : `The primary was replaced again and again although no machine had died. For now a slow primary gets ${
+      nowMs / 1000
+    } s instead of ${setMs / 1000} s`;
 }

@@ -12,13 +12,19 @@ import type {
   PromotedCommand,
   UpgradedCommand,
 } from "./commands.ts";
-import { currentPrimary, grantOf, isSameCopy, newestEpoch } from "./copies.ts";
-import { amendRecord, beginRecord } from "./history.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
-import { patchMember } from "./members.ts";
-import { bindingRules, requiredStandbyCount, uncoveredRules } from "./rules.ts";
-import type { Transition } from "./transition.ts";
 import {
+  bindingRules,
+  currentPrimary,
+  grantOf,
+  isSameCopy,
+  newestEpoch,
+  requiredStandbyCount,
+  uncoveredRules,
+} from "./rules.ts";
+import {
+  amendRecord,
+  beginRecord,
   type ClusterPhase,
   type ClusterState,
   type Copy,
@@ -26,6 +32,8 @@ import {
   type GrantProof,
   type HistoryRecord,
   MAX_GRANTS,
+  patchMember,
+  type Transition,
 } from "./types.ts";
 
 /** Appoints the founder, the member that creates the database. */

@@ -16,7 +16,7 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
-import { currentPrimary, newestEpoch } from "./copies.ts";
+import { currentPrimary, newestEpoch } from "./rules.ts";
 import type { ClusterState } from "./types.ts";
 
 Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => {

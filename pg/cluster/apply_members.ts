@@ -14,12 +14,15 @@ import type {
   TagsCommand,
   TaskDoneCommand,
 } from "./commands.ts";
-import { currentPrimary } from "./copies.ts";
-import { amendRecord } from "./history.ts";
-import { patchMember } from "./members.ts";
-import { hasLeftRules, isNamedInRules } from "./rules.ts";
-import type { Transition } from "./transition.ts";
-import { type ClusterState, type DataMember, NEW_MEMBER } from "./types.ts";
+import { currentPrimary, hasLeftRules, isNamedInRules } from "./rules.ts";
+import {
+  amendRecord,
+  type ClusterState,
+  type DataMember,
+  NEW_MEMBER,
+  patchMember,
+  type Transition,
+} from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(

@@ -1,7 +1,9 @@
+import type { Lsn } from "../../base/mod.ts";
 import type {
   AttemptKind,
   CatchUp,
   ClusterSettings,
+  ClusterState,
   ConfigVersion,
   Copy,
   CopyIncarnation,
@@ -9,7 +11,6 @@ import type {
   Epoch,
   EpochEndReason,
   FlushedPosition,
-  Lsn,
   MemberId,
   NamedHbaRule,
   SealedAt,
@@ -336,3 +337,28 @@ export type CommandResult =
 
 /** A sync rule as proposed in a command. */
 export type ProposedRule = Pick<SyncRule, "standbys" | "required">;
+
+/** Encodes a command for the log. */
+export function encodeClusterCommand(command: ClusterCommand): Uint8Array {
+  return new TextEncoder().encode(JSON.stringify(command));
+}
+
+/** Decodes the output of {@linkcode encodeClusterCommand}. */
+export function decodeClusterCommand(bytes: Uint8Array): ClusterCommand {
+  return JSON.parse(new TextDecoder().decode(bytes));
+}
+
+/** Encodes the state for a snapshot. */
+export function encodeState(state: ClusterState): Uint8Array {
+  const plain = { ...state, members: [...state.members.values()] };
+  return new TextEncoder().encode(JSON.stringify(plain));
+}
+
+/** Decodes the output of {@linkcode encodeState}. */
+export function decodeState(bytes: Uint8Array): ClusterState {
+  const plain = JSON.parse(new TextDecoder().decode(bytes));
+  const members: ClusterState["members"] = new Map(
+    plain.members.map((member: { id: number }) => [member.id, member]),
+  );
+  return { ...plain, members };
+}

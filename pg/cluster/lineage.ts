@@ -1,17 +1,16 @@
-import { formatLsn } from "../../base/mod.ts";
-import { grantOf, isSameCopy, newestGrant } from "./copies.ts";
+import { formatLsn, type Lsn } from "../../base/mod.ts";
+import { grantOf, isSameCopy, newestGrant } from "./rules.ts";
 import type {
   ClusterState,
   Copy,
   Epoch,
   Grant,
-  Lsn,
   Position,
   Timeline,
 } from "./types.ts";
 
 /** How a copy's WAL relates to the history of an epoch (R29). */
-export type HistoryRelation =
+type HistoryRelation =
   /** The copy's WAL is a prefix of that history. */
   | { readonly kind: "prefix" }
   /** The copy has diverged at `sinceLsn`. */

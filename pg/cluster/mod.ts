@@ -3,13 +3,9 @@
  *
  * @module
  */
-export { newestConfig } from "./apply_config.ts";
-export * from "./codec.ts";
+export * from "./apply_config.ts";
 export * from "./commands.ts";
-export * from "./copies.ts";
-export * from "./failover_slots.ts";
 export * from "./lineage.ts";
-export * from "./patience.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
 export * from "./types.ts";

@@ -14,7 +14,7 @@ import {
   decodeState,
   encodeClusterCommand,
   encodeState,
-} from "./codec.ts";
+} from "./commands.ts";
 import { EMPTY_STATE, MAX_GRANTS, MAX_HISTORY } from "./types.ts";
 
 Deno.test("history and grants are bounded, and newer ones stay", () => {

@@ -1,14 +1,23 @@
-import { applicationName, hasCopy, isSameCopy } from "./copies.ts";
+import { present } from "../../base/mod.ts";
 import type {
   ClusterState,
   Copy,
   DataMember,
+  Epoch,
+  Grant,
+  MemberId,
   SealedAt,
   SyncRule,
 } from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";
+/** The list that every node starts with, so that it is never empty at a promotion (T8, T9, T22). */
+export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
+/** An epoch without sync rules. A standby with it in its `application_name` confirms no commits. */
+export const UNCOUNTED: Epoch = 0;
+/** The group role of all members' replication roles. Nobody logs in as it. */
+const REPLICATION_GROUP = "pgraft_replication";
 
 /**
  * Whether the sealed copies hold every commit acknowledged under the rule: its primary is sealed, or fewer than k of
@@ -199,13 +208,94 @@ export function synchronousStandbyNames(
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 
-/** The list that every node starts with, so that it is never empty at a promotion (T8, T9, T22). */
-export const PLACEHOLDER_LIST = `ANY 1 ("${PLACEHOLDER_NAME}")`;
-
 /** Formats a sync rule: `node 1 needs 1 of 2, 3`. */
 export function describeRule(rule: SyncRule): string {
   const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b)
     .join(", ") || "nobody yet";
   const of = rule.required === 0 ? "nobody" : `${rule.required} of ${ids}`;
   return `node ${rule.primary.id} needs ${of} (epoch ${rule.epoch})`;
+}
+
+/** Whether two copies are the same data directory. */
+export function isSameCopy(a: Copy | null, b: Copy | null): boolean {
+  return a !== null && b !== null && a.id === b.id &&
+    a.incarnation === b.incarnation;
+}
+
+/** Whether `copy` is among `copies`. */
+export function hasCopy(copies: readonly Copy[], copy: Copy): boolean {
+  return copies.some((one) => isSameCopy(one, copy));
+}
+
+/**
+ * The `application_name` of a copy's replication connection: unique, explicit, never `*` (R3, T10, T11). It includes
+ * the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has not
+ * recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
+ */
+export function applicationName(
+  { id, incarnation }: Copy,
+  epoch: Epoch,
+): string {
+  return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
+}
+
+/** The name of a member's replication slot on its upstream. */
+export function slotName(id: MemberId): string {
+  return `pgraft_${id}`;
+}
+
+/** The role that a member uses to stream, clone and rewind. */
+export function roleName(id: MemberId): string {
+  return `${REPLICATION_GROUP}_${id}`;
+}
+
+/** Whether a slot name comes from {@linkcode slotName}. */
+export function isSlotName(name: string): boolean {
+  return /^pgraft_\d+$/.test(name);
+}
+
+/** A copy and the epoch for which it was configured to stream. */
+interface NamedCopy {
+  readonly copy: Copy;
+  readonly epoch: Epoch;
+}
+
+/** Parses a name made by {@linkcode applicationName}; null for other names. */
+export function copyOfName(name: string): NamedCopy | null {
+  const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
+  if (!match) return null;
+  const incarnation = parseInt(present(match[2], "an incarnation"), 36);
+  return {
+    copy: { id: Number(match[1]), incarnation },
+    epoch: Number(match[3]),
+  };
+}
+
+/** The newest epoch that was attempted, granted or not; 0 before the first. */
+export function newestEpoch({ phase, grants }: ClusterState): Epoch {
+  const granted = grants.at(-1)?.epoch ?? 0;
+  return phase.kind === "sealing" ? Math.max(phase.epoch, granted) : granted;
+}
+
+/** The newest grant; null before the first. */
+export function newestGrant({ grants }: ClusterState): Grant | null {
+  return grants.at(-1) ?? null;
+}
+
+/** Returns an epoch's grant; null if there was none or it is no longer kept. */
+export function grantOf({ grants }: ClusterState, epoch: Epoch): Grant | null {
+  return grants.find((grant) => grant.epoch === epoch) ?? null;
+}
+
+/** The copy that is or is becoming the primary; null if there is none. */
+export function currentPrimary(state: ClusterState): Copy | null {
+  const { phase } = state;
+  if (phase.kind !== "granted" && phase.kind !== "open") return null;
+  return grantOf(state, phase.epoch)?.winner ?? null;
+}
+
+/** A member's copy; null while it has none. */
+export function copyOf({ members }: ClusterState, id: MemberId): Copy | null {
+  const incarnation = members.get(id)?.incarnation ?? null;
+  return incarnation === null ? null : { id, incarnation };
 }

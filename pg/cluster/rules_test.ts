@@ -8,9 +8,10 @@ import {
   openState,
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { applicationName, copyOfName } from "./copies.ts";
 import {
+  applicationName,
   bindingRules,
+  copyOfName,
   isCovered,
   isNamedInRules,
   isRuleChanging,

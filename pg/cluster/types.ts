@@ -1,6 +1,18 @@
 import type { Lsn } from "../../base/mod.ts";
 
-export type { Lsn };
+/** How many history records are kept. */
+export const MAX_HISTORY = 100;
+
+/** How many rules of one epoch may be in force before no more are proposed. */
+export const MAX_RULES = 32;
+
+/** How many configuration versions are kept. */
+export const MAX_CONFIGS = 50;
+
+/** How many grants are kept. A copy that is older than all of them must be cloned. */
+export const MAX_GRANTS = 1000;
+/** The first version of PostgreSQL that copies logical slots to standbys. */
+export const SLOT_SYNC_MAJOR = 17;
 
 /** A member's number, the same as in Raft. */
 export type MemberId = number;
@@ -266,7 +278,7 @@ export type ClusterPhase =
   };
 
 /** A switchover before its attempt: the primary makes a checkpoint first. */
-export interface PendingSwitchover {
+interface PendingSwitchover {
   readonly number: number;
   readonly target: MemberId | null;
 }
@@ -325,18 +337,6 @@ export interface DiscardedWal {
   readonly mayBeAcknowledged: boolean;
 }
 
-/** How many history records are kept. */
-export const MAX_HISTORY = 100;
-
-/** How many rules of one epoch may be in force before no more are proposed. */
-export const MAX_RULES = 32;
-
-/** How many configuration versions are kept. */
-export const MAX_CONFIGS = 50;
-
-/** How many grants are kept. A copy that is older than all of them must be cloned. */
-export const MAX_GRANTS = 1000;
-
 /** The replicated state of PostgreSQL. */
 export interface ClusterState {
   /** The system identifier; null before there is a database. */
@@ -384,3 +384,94 @@ export const EMPTY_STATE: ClusterState = {
   configs: [],
   history: [],
 };
+
+/** The next state, or the reason why a command is refused. */
+export type Transition = ClusterState | string;
+
+/** Returns the state with a member's record replaced. */
+export function patchMember(
+  state: ClusterState,
+  id: MemberId,
+  member: DataMember,
+): ClusterState {
+  const members = new Map(state.members);
+  members.set(id, member);
+  return { ...state, members };
+}
+
+/** A logical slot with `failover = true`, as one server has it. */
+export interface FailoverSlot {
+  readonly name: string;
+  /** Whether it began as a copy of a primary's slot. A promotion does not reset this. */
+  readonly isSynced: boolean;
+  /** Whether a consumer could read from it if this server were the primary. */
+  readonly isUsable: boolean;
+}
+
+/** The settings that let failover slots follow a change of primary (R35). */
+export interface SlotSettings {
+  /** `hot_standby_feedback` */
+  readonly sendsFeedback: boolean;
+  /** `sync_replication_slots` */
+  readonly syncs: boolean;
+  /** `synchronized_standby_slots` */
+  readonly standbySlots: string;
+}
+
+/** The settings of a cluster without failover slots. */
+export const NO_SLOT_SETTINGS: SlotSettings = {
+  sendsFeedback: false,
+  syncs: false,
+  standbySlots: "",
+};
+
+/** The fields of a history record that are known when a change of primary begins. */
+type RecordStart = Pick<
+  HistoryRecord,
+  | "epoch"
+  | "kind"
+  | "reason"
+  | "detail"
+  | "from"
+  | "lostAtMs"
+  | "detectedAtMs"
+>;
+
+/** Appends the history record of an epoch. */
+export function beginRecord(
+  state: ClusterState,
+  start: RecordStart,
+  patch: Partial<HistoryRecord> = {},
+): ClusterState {
+  const record: HistoryRecord = {
+    to: 0,
+    timeline: 0,
+    startLsn: 0,
+    sealed: [],
+    why: "",
+    gaveUp: [],
+    possibleLoss: null,
+    damage: null,
+    grantedAtMs: null,
+    promotedAtMs: null,
+    barrierAtMs: null,
+    openedAtMs: null,
+    gapMs: null,
+    givenUp: [],
+    ...start,
+    ...patch,
+  };
+  return { ...state, history: [...state.history, record].slice(-MAX_HISTORY) };
+}
+
+/** Updates the history record of an epoch, if it is still kept. */
+export function amendRecord(
+  state: ClusterState,
+  epoch: Epoch,
+  patch: Partial<HistoryRecord>,
+): ClusterState {
+  const history = state.history.map((record) =>
+    record.epoch === epoch ? { ...record, ...patch } : record
+  );
+  return { ...state, history };
+}

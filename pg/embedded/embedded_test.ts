@@ -1,8 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { copyPackage } from "./copy.ts";
-import { listPinnedPackages, npmPlatform } from "./pins.ts";
-import { EmbeddedError, embeddedMajors, provideEmbedded } from "./mod.ts";
+import { EmbeddedError, listPinnedPackages, npmPlatform } from "./pins.ts";
+import { copyPackage, embeddedMajors, provideEmbedded } from "./provide.ts";
 
 const PLATFORMS = ["linux-x64", "linux-arm64"];
 const LINK = { source: "native/lib/libq.so.5", target: "native/lib/libq.so" };

@@ -6,10 +6,5 @@
  *
  * @module
  */
-export { EmbeddedError } from "./errors.ts";
-export {
-  embeddedMajors,
-  type EmbeddedOptions,
-  type EmbeddedPostgres,
-  provideEmbedded,
-} from "./provide.ts";
+export * from "./pins.ts";
+export * from "./provide.ts";

@@ -1,9 +1,12 @@
 import { messageOf } from "../../base/mod.ts";
-import { EmbeddedError } from "./errors.ts";
 
 /** The files that pin the packages' versions and checksums. */
 const CONFIG = new URL("./deno.json", import.meta.url);
 const LOCK = new URL("./deno.lock", import.meta.url);
+const ARCHITECTURES: ReadonlyMap<string, string> = new Map([
+  ["x86_64", "x64"],
+  ["aarch64", "arm64"],
+]);
 
 /** A pinned npm package. */
 export interface PinnedPackage {
@@ -23,11 +26,6 @@ interface LockFile {
   readonly version: string;
   readonly npm: Readonly<Record<string, unknown>>;
 }
-
-const ARCHITECTURES: ReadonlyMap<string, string> = new Map([
-  ["x86_64", "x64"],
-  ["aarch64", "arm64"],
-]);
 
 /**
  * Returns this machine's platform as the package names spell it.
@@ -87,4 +85,9 @@ export async function listPinnedPackages(of: string): Promise<PinnedPackage[]> {
     .filter(([name]) => name.startsWith(`${of}/`))
     .map(([name, specifier]) => pinOf(name, specifier, lock))
     .sort((a, b) => b.major - a.major);
+}
+
+/** Thrown when embedded PostgreSQL is not available. */
+export class EmbeddedError extends Error {
+  override readonly name = "EmbeddedError";
 }

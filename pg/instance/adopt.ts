@@ -1,26 +1,33 @@
 import { join } from "node:path";
 import {
+  formatLsn,
   pathExists,
   quoteLiteral,
   removeIfThere,
   syncPath,
 } from "../../base/mod.ts";
 import { surveyAdoption, wasManaged } from "./adoption_survey.ts";
-import { InstanceError } from "./errors.ts";
-import { commandFailed } from "./faults.ts";
-import { writeDurably } from "./files.ts";
+import type { ShutdownCheckpoint } from "./control_file.ts";
+import { InstanceError, writeDurably } from "./errors.ts";
 import { refuseBadRules } from "./hba_rules.ts";
+import { inspectDataDir } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
+import { groupStatements, runSingle } from "./logins.ts";
 import { removeStaleFiles } from "./postmaster.ts";
+import { commandFailed, pidsIn } from "./processes.ts";
 import {
   keepOriginal,
   userParametersFor,
   writeClosedFiles,
   writeStandbySignal,
 } from "./render.ts";
-import { groupStatements } from "./replication_role.ts";
 import { fixedSettings } from "./settings.ts";
-import { runSingle } from "./single_user.ts";
+import { findNewestTimeline } from "./timelines.ts";
+
+/** The limit on databases to check; each needs its own start. */
+const MAX_LOOKED_AT = 20;
+/** A checkpoint record, with the header of a page that it may cross. */
+const MAX_CHECKPOINT_BYTES = 192;
 
 const REPLACED_FILES: readonly string[] = [
   "postgresql.conf",
@@ -30,7 +37,7 @@ const REPLACED_FILES: readonly string[] = [
 ];
 
 /** Backs up the files that pgraft changes, once. */
-export async function keepOriginalFiles(dataDir: string): Promise<void> {
+async function keepOriginalFiles(dataDir: string): Promise<void> {
   for (const name of REPLACED_FILES) await keepOriginal(join(dataDir, name));
 }
 
@@ -92,9 +99,6 @@ async function makeGroup(context: InstanceContext): Promise<void> {
   ]);
 }
 
-/** The limit on databases to check; each needs its own start. */
-const MAX_LOOKED_AT = 20;
-
 /**
  * Warns of databases where any role may create objects in `public`, the default for those created by PostgreSQL 14 or
  * older. With the default `search_path` a superuser may then run any user's code.
@@ -154,4 +158,55 @@ async function single(
     { ...result, stdout: "" },
     "Fix the cause; pgraft will retry",
   );
+}
+
+async function whyNotAt(
+  context: InstanceContext,
+  end: ShutdownCheckpoint,
+): Promise<string | null> {
+  const { dataDir } = context;
+  const [pid] = pidsIn(dataDir);
+  if (pid !== undefined) return `process ${pid} works in it`;
+  const data = await inspectDataDir(context);
+  if (data.kind === "empty") return "it is empty";
+  if (data.kind === "unusable") return data.reason;
+  if (data.systemId !== end.systemId) return "it holds another database";
+  if (
+    data.controlState !== "shut down in recovery" ||
+    !await pathExists(join(dataDir, "standby.signal"))
+  ) return "it is not a standby that was shut down cleanly";
+  // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
+  const newest = await findNewestTimeline(context);
+  if (data.timeline !== end.timeline || newest !== end.timeline) {
+    return `it is on timeline ${data.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
+  }
+  if (data.checkpointLsn !== end.checkpointLsn) {
+    const [own, wanted] = [data, end].map((one) =>
+      formatLsn(one.checkpointLsn)
+    );
+    return `its last checkpoint is at ${own}, and the primary's at ${wanted}`;
+  }
+  return data.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES
+    ? "it has replayed WAL after the primary's last checkpoint"
+    : null;
+}
+
+/** Takes over a stopped standby whose WAL ends with its primary's shutdown checkpoint. Safe to repeat. */
+export async function adoptStandbyDir(
+  context: InstanceContext,
+  end: ShutdownCheckpoint,
+  { isDryRun }: { readonly isDryRun: boolean },
+): Promise<void> {
+  const { dataDir } = context;
+  const why = await whyNotAt(context, end);
+  if (why !== null) {
+    throw new InstanceError(
+      "foreign_data",
+      `"${dataDir}" cannot be adopted as a standby: ${why}`,
+    );
+  }
+  if (isDryRun) return;
+  await keepOriginalFiles(dataDir);
+  await writeClosedFiles(context, dataDir);
+  await syncPath(dataDir);
 }

@@ -8,7 +8,8 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError, type ShutdownCheckpoint } from "./mod.ts";
+import type { ShutdownCheckpoint } from "./control_file.ts";
+import { InstanceError } from "./errors.ts";
 
 Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown checkpoint", () =>
   withKit(async (kit) => {

@@ -7,14 +7,13 @@ import {
   readTextFileIfExists,
   systemClock,
 } from "../../base/mod.ts";
+import { locationsOf } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { lastLines } from "./faults.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { dataDirParentProblem } from "./instance_context.ts";
-import { pidsIn, runCommand } from "./processes.ts";
+import { lastLines, pidsIn, runCommand } from "./processes.ts";
 import { fixedSettings } from "./settings.ts";
-import { locationsOf } from "./tablespaces.ts";
 import type { AdoptionSurvey, InstanceOptions, PresentData } from "./types.ts";
 
 const SHOW_TIMEOUT_MS = 10_000;

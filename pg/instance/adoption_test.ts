@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { join } from "node:path";
 import { chmod } from "node:fs/promises";
+import { join } from "node:path";
 import { pathExists, systemClock } from "../../base/mod.ts";
+import { longTest } from "../../tests/kits/long.ts";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -12,10 +13,10 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError, surveyAdoption } from "./mod.ts";
+import { surveyAdoption } from "./adoption_survey.ts";
+import { InstanceError } from "./errors.ts";
+import { runSingle } from "./logins.ts";
 import { runCommand } from "./processes.ts";
-import { runSingle } from "./single_user.ts";
-import { longTest } from "../../tests/kits/long.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 

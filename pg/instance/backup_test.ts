@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
+import { longTest } from "../../tests/kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -15,15 +16,14 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { namesToCopy } from "./backup_files.ts";
 import {
   BackupFormatError,
   decodeBackup,
   encodeBackup,
-} from "./backup_frames.ts";
-import type { CloneOptions } from "./mod.ts";
-import { walSegmentName } from "./wal_segments.ts";
-import { longTest } from "../../tests/kits/long.ts";
+} from "./backup_copy.ts";
+import { namesToCopy } from "./backup_source.ts";
+import type { CloneOptions } from "./types.ts";
+import { walSegmentName } from "./wal_reader.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, {

@@ -9,7 +9,8 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { findBinaries, InstanceError, type InstanceErrorCode } from "./mod.ts";
+import { findBinaries } from "./binaries.ts";
+import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 
 async function refuses(
   code: InstanceErrorCode,

@@ -7,7 +7,7 @@ import {
   type TestInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./mod.ts";
+import { InstanceError } from "./errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

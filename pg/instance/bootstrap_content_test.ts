@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { pathExists } from "../../base/mod.ts";
+import { longTest } from "../../tests/kits/long.ts";
 import {
   allProcessTitles,
   LIMIT_MS,
@@ -10,10 +11,9 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { NO_CONTENT } from "./bootstrap_content.ts";
-import { InstanceError } from "./mod.ts";
+import { InstanceError } from "./errors.ts";
+import { NO_CONTENT } from "./initialize.ts";
 import { pidsIn, titleOf } from "./processes.ts";
-import { longTest } from "../../tests/kits/long.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 

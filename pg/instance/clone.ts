@@ -8,21 +8,23 @@ import {
 } from "../../base/mod.ts";
 import { writeBackup } from "./backup_copy.ts";
 import { readControl } from "./control_file.ts";
-import { diskFreeBytes } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
-import { commandFailed } from "./faults.ts";
-import { makePrivate, renameDurably, writeDurably } from "./files.ts";
+import { diskFreeBytes, removeCopy } from "./disk.ts";
+import {
+  InstanceError,
+  makePrivate,
+  renameDurably,
+  writeDurably,
+} from "./errors.ts";
 import { clearStaging, stagingOf } from "./initialize.ts";
 import { dataMajor, rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import { pidsIn, runCommand } from "./processes.ts";
+import { commandFailed, pidsIn, runCommand } from "./processes.ts";
 import {
   writeClosedFiles,
   writePassFile,
   writeStandbySignal,
 } from "./render.ts";
 import { conninfo, mergeAutoConf, upstreamConninfo } from "./settings.ts";
-import { removeCopy } from "./tablespaces.ts";
 import type { CloneOptions } from "./types.ts";
 
 /** A clone that runs for a week is considered stuck. */

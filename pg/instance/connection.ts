@@ -1,4 +1,5 @@
 import { createConnection } from "node:net";
+import postgres from "postgres";
 import {
   type Clock,
   type HostPort,
@@ -7,10 +8,9 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import { InstanceError, TOO_MANY_CONNECTIONS } from "./errors.ts";
-import postgres from "postgres";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
-export type ConnectionName = "control" | "probe" | "work" | "waits";
+type ConnectionName = "control" | "probe" | "work" | "waits";
 
 /**
  * Startup settings of every session. They override database and role defaults; with `role` a database owner could
@@ -90,7 +90,7 @@ const LOST_CODES: readonly string[] = [
 ];
 
 /** The address and password of a login over TCP. */
-export interface TcpLogin extends HostPort {
+interface TcpLogin extends HostPort {
   readonly password: string;
 }
 

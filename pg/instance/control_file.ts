@@ -1,6 +1,29 @@
 import { join } from "node:path";
 import type { Lsn } from "../../base/mod.ts";
-import { crc32c } from "./crc32c.ts";
+
+/** The limits that a standby must at least match, with their offsets in pg_control (T30). */
+const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
+  ["max_connections", 180],
+  ["max_worker_processes", 184],
+  ["max_wal_senders", 188],
+  ["max_prepared_transactions", 192],
+  ["max_locks_per_transaction", 196],
+];
+
+/** The names of the limits that a standby must at least match. */
+export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS
+  .map(([name]) => name);
+
+/** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
+const MIN_BYTES = 312;
+
+/** A running server may write the file during a read, so reads are retried. */
+const MAX_READS = 5;
+
+const POLYNOMIAL = 0x82f63b78;
+
+/** Eight tables of 256 entries, so that eight bytes take one step ("slicing-by-8"). */
+const TABLES = new Int32Array(8 * 256);
 
 /** What pg_control says of a data directory. */
 export interface ControlData {
@@ -34,21 +57,8 @@ export type ShutdownCheckpoint = Pick<
   "systemId" | "timeline" | "checkpointLsn"
 >;
 
-/** The limits that a standby must at least match, with their offsets in pg_control (T30). */
-const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
-  ["max_connections", 180],
-  ["max_worker_processes", 184],
-  ["max_wal_senders", 188],
-  ["max_prepared_transactions", 192],
-  ["max_locks_per_transaction", 196],
-];
-
-/** The names of the limits that a standby must at least match. */
-export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS
-  .map(([name]) => name);
-
 /** The cluster state, as pg_controldata prints it. */
-export type ControlState =
+type ControlState =
   | "starting up"
   | "shut down"
   | "shut down in recovery"
@@ -82,9 +92,6 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
   [1800, { shift: 0, segmentBytesAt: 228, checksumsAt: 252, crcAt: 292 }],
   [1905, { shift: 8, segmentBytesAt: 240, checksumsAt: 268, crcAt: 308 }],
 ]);
-
-/** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
-const MIN_BYTES = 312;
 
 /**
  * Reads pg_control's bytes.
@@ -126,9 +133,6 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
   };
 }
 
-/** A running server may write the file during a read, so reads are retried. */
-const MAX_READS = 5;
-
 /**
  * Reads a data directory's pg_control, also while the server runs.
  *
@@ -145,4 +149,44 @@ export async function readControl(
     );
   }
   return found;
+}
+
+for (let at = 0; at < TABLES.length; at++) {
+  let crc = at < 256 ? at : entry(at - 256);
+  for (let bit = 0; bit < 8; bit++) {
+    crc = (crc & 1) === 1 ? (crc >>> 1) ^ POLYNOMIAL : crc >>> 1;
+  }
+  TABLES[at] = crc;
+}
+
+function entry(at: number): number {
+  return TABLES[at] ?? 0;
+}
+
+/** Continues the checksum that PostgreSQL uses over a range of bytes. The checksum of nothing is 0. */
+export function extendCrc32c(
+  former: number,
+  view: DataView,
+  start: number,
+  end: number,
+): number {
+  let crc = ~former;
+  let at = start;
+  for (; at + 8 <= end; at += 8) {
+    const low = crc ^ view.getInt32(at, true);
+    const high = view.getInt32(at + 4, true);
+    crc = entry(0x700 + (low & 0xff)) ^ entry(0x600 + ((low >>> 8) & 0xff)) ^
+      entry(0x500 + ((low >>> 16) & 0xff)) ^ entry(0x400 + (low >>> 24)) ^
+      entry(0x300 + (high & 0xff)) ^ entry(0x200 + ((high >>> 8) & 0xff)) ^
+      entry(0x100 + ((high >>> 16) & 0xff)) ^ entry(high >>> 24);
+  }
+  for (; at < end; at++) {
+    crc = entry((crc ^ view.getUint8(at)) & 0xff) ^ (crc >>> 8);
+  }
+  return ~crc >>> 0;
+}
+
+/** The checksum that PostgreSQL uses. */
+export function crc32c({ buffer, byteOffset, length }: Uint8Array): number {
+  return extendCrc32c(0, new DataView(buffer, byteOffset, length), 0, length);
 }

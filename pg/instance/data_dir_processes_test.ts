@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { untilInstance } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { createDataDirProcesses } from "./data_dir_processes.ts";
+import { createDataDirProcesses } from "./processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;

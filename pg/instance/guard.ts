@@ -1,7 +1,6 @@
 import { join } from "node:path";
 import { withNormalPriority, withTimeout } from "../../base/mod.ts";
-import { InstanceError } from "./errors.ts";
-import { writeDurably } from "./files.ts";
+import { InstanceError, writeDurably } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { childEnvironment } from "./processes.ts";
 import type { Guard, GuardOptions } from "./types.ts";

@@ -1,12 +1,24 @@
 import { join } from "node:path";
 import { type Clock, readTextFileIfExists } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
-import { InstanceError } from "./errors.ts";
-import { writeDurably } from "./files.ts";
-import { checkHbaRules, describeFaults, isOneLine } from "./hba_check.ts";
-import type { HbaRuleSet, RulesFault, UserRules } from "./hba_types.ts";
-import { templateDataDir } from "./trial_start.ts";
-import type { InstanceOptions } from "./types.ts";
+import { InstanceError, writeDurably } from "./errors.ts";
+import { lastLines } from "./processes.ts";
+import {
+  runTrialStart,
+  templateDataDir,
+  type TrialStartContext,
+} from "./trial_start.ts";
+import type {
+  HbaRuleSet,
+  InstanceOptions,
+  RulesFault,
+  UserRules,
+} from "./types.ts";
+
+/** Stores the last rule set that PostgreSQL accepted. */
+const ACCEPTED_FILE = "hba_rules.json";
+const FAULT =
+  / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
 
 /** The part of the instance context that this file needs. */
 interface Site {
@@ -16,9 +28,6 @@ interface Site {
   readonly dataDir: string;
   readonly clock: Clock;
 }
-
-/** Stores the last rule set that PostgreSQL accepted. */
-const ACCEPTED_FILE = "hba_rules.json";
 
 interface Accepted extends HbaRuleSet {
   /** The major version that accepted the rules. */
@@ -99,4 +108,71 @@ export function rulesToOpen(
 ): readonly NamedHbaRule[] {
   if (accepted !== null) return accepted.rules;
   return fault === null && wanted.rules.every(isOneLine) ? wanted.rules : [];
+}
+
+/** A rule that PostgreSQL refuses. */
+interface HbaFault {
+  /** The rule's name; null where PostgreSQL names no line. */
+  readonly name: string | null;
+  /** In PostgreSQL's words. */
+  readonly why: string;
+}
+
+/**
+ * Asks PostgreSQL's own parser whether it takes rules for pg_hba.
+ *
+ * @param site The programs, and where they may write.
+ * @param rules The users' rules.
+ * @param dataDir Where files that rules name with `@` are looked for.
+ * @returns What is wrong with them; nothing where PostgreSQL takes them all.
+ * @throws {InstanceError} When it could not be asked.
+ */
+export async function checkHbaRules(
+  site: TrialStartContext,
+  rules: readonly NamedHbaRule[],
+  dataDir: string,
+): Promise<HbaFault[]> {
+  if (rules.length === 0) return [];
+  const long = rules.filter((rule) => !isOneLine(rule));
+  if (long.length > 0) {
+    const why = "it has more than one line; write one rule for each";
+    return long.map(({ name }) => ({ name, why }));
+  }
+  const hba = rules.map(({ rule }) => `${withPaths(rule, dataDir)}\n`).join("");
+  const said = await runTrialStart(site, { hba });
+  return said === null ? [] : faultsIn(said, rules);
+}
+
+/** Whether the rule has no line break. */
+function isOneLine({ rule }: NamedHbaRule): boolean {
+  return !/[\r\n]/.test(rule);
+}
+
+/** Resolves `@file` references against the real data directory. */
+function withPaths(rule: string, dataDir: string): string {
+  return rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`);
+}
+
+function faultsIn(said: string, rules: readonly NamedHbaRule[]): HbaFault[] {
+  const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) => {
+    // A hostssl rule without TLS is harmless: it never matches.
+    if (why.includes("cannot match because")) return [];
+    const { name = null } = rules[Number(line) - 1] ?? {};
+    return [{ name, why: withoutPasswords(why) }];
+  });
+  return faults.length > 0 ? faults : [{ name: null, why: lastLines(said) }];
+}
+
+/** PostgreSQL quotes what it refuses of a rule, and a rule can hold the password of a directory service. */
+export function withoutPasswords(why: string): string {
+  return /passw|secret|name=value/i.test(why)
+    ? why.replace(/".*"|(?<=format: ).*/s, "…")
+    : why;
+}
+
+/** Says what is wrong with rules, in a sentence. */
+function describeFaults(faults: readonly HbaFault[]): string {
+  return faults.map(({ name, why }) =>
+    name === null ? why : `the rule "${name}" is wrong: ${why}`
+  ).join("; ");
 }

@@ -1,4 +1,3 @@
-import type { NamedHbaRule } from "../cluster/mod.ts";
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
   type InstanceKit,
@@ -6,10 +5,10 @@ import {
   STANDALONE,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
+import type { NamedHbaRule } from "../cluster/mod.ts";
 import { checkPostgresConfig } from "./config_check.ts";
-import { withoutPasswords } from "./hba_check.ts";
-import { rulesToOpen } from "./hba_rules.ts";
-import type { UserRules } from "./hba_types.ts";
+import { rulesToOpen, withoutPasswords } from "./hba_rules.ts";
+import type { UserRules } from "./types.ts";
 
 const GOOD: NamedHbaRule = {
   name: "all",

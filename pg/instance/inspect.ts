@@ -2,8 +2,7 @@ import { join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import type { DataState } from "./types.ts";
-import { readUpgradeMark } from "./upgrade_mark.ts";
+import { type DataState, readUpgradeMark } from "./types.ts";
 
 /** What a fresh file system has in its root. */
 const HARMLESS_NAMES: readonly string[] = ["lost+found"];

@@ -1,8 +1,8 @@
-import { present } from "../../base/mod.ts";
-import { adoptDataDir } from "./adopt.ts";
-import { adoptStandbyDir } from "./adopt_standby.ts";
+import { readdir } from "node:fs/promises";
+import { join } from "node:path";
+import { present, readTextFileIfExists } from "../../base/mod.ts";
+import { adoptDataDir, adoptStandbyDir } from "./adopt.ts";
 import { streamBackup } from "./backup_source.ts";
-import { commitSynchronously, isCommitWaiting } from "./barrier.ts";
 import {
   cloneDataDir,
   dropOld,
@@ -15,28 +15,36 @@ import {
   settingsToLower,
   setUserParameters,
   viewConfiguration,
-} from "./configure.ts";
+} from "./config_check.ts";
 import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
-import { countDiscardedWal } from "./discarded_wal.ts";
 import { diskFreeBytes } from "./disk.ts";
+import { writeDurably } from "./errors.ts";
 import { startGuard } from "./guard.ts";
 import { checkRules, validateAndSaveHbaRules } from "./hba_rules.ts";
-import type { ClientAccess } from "./hba_types.ts";
 import { initializeDataDir, installDataDir } from "./initialize.ts";
 import { inspectDataDir } from "./inspect.ts";
 import {
   type InstanceContext,
   prepareInstanceContext,
 } from "./instance_context.ts";
-import { checkLogin, resetLoginCheckRole } from "./login_check.ts";
-import { readMark, writeMark } from "./mark.ts";
+import {
+  checkLogin,
+  resetLoginCheckRole,
+  setReplicationRoles,
+} from "./logins.ts";
 import { observeServer, viewFromOutside } from "./observe.ts";
-import { findPostmaster } from "./postmaster.ts";
-import { waitForPostmasterExit } from "./postmaster_exit.ts";
+import {
+  findPostmaster,
+  rotateLog,
+  waitForPostmasterExit,
+} from "./postmaster.ts";
 import { runWriteProbe } from "./probe.ts";
-import { promoteInstance } from "./promote.ts";
-import { promoteWithLowerLimits } from "./promote_lower_limits.ts";
-import { stopReceiving } from "./receiving.ts";
+import {
+  commitSynchronously,
+  isCommitWaiting,
+  promoteInstance,
+  promoteWithLowerLimits,
+} from "./promote.ts";
 import { findRulesFault, reloadServer } from "./reload.ts";
 import {
   fitRetention,
@@ -44,9 +52,7 @@ import {
   renderServerFiles,
   setPlaceholders,
 } from "./render.ts";
-import { setReplicationRoles } from "./replication_role.ts";
 import { rewind } from "./rewind.ts";
-import { rotateLog } from "./server_log.ts";
 import {
   advanceSlots,
   closeBySignals,
@@ -56,22 +62,36 @@ import {
   endWalSenders,
   reconcileSlots,
   signalProcess,
+  stopReceiving,
 } from "./sessions.ts";
-import type { SlotAccess } from "./slot_types.ts";
 import { startAsPrimary, startPostmaster } from "./start.ts";
 import { killOrphans, stopPostmaster } from "./stop.ts";
 import {
+  countDiscardedWal,
   createFillerHistory,
   findNewestTimeline,
+  findWalEnd,
   oldestWalLsn,
   readTimelineFork,
   removeFillerHistory,
   timelineAt,
 } from "./timelines.ts";
-import type { Instance, InstanceOptions } from "./types.ts";
-import { listFilledUnlogged } from "./unlogged.ts";
-import { findWalEnd } from "./wal_end.ts";
-import { putWalFile } from "./wal_segments.ts";
+import type {
+  ClientAccess,
+  Instance,
+  InstanceOptions,
+  SlotAccess,
+} from "./types.ts";
+import { putWalFile } from "./wal_reader.ts";
+
+/** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
+const FILE = "pgraft_copy";
+const INIT_FORK = "_init";
+/** The page header has a WAL position and a checksum, which differ between equal pages. */
+const PAGE_HEADER_BYTES = 24;
+/** PostgreSQL's SEQ_MAGIC, in the last eight bytes of a sequence's page. */
+const SEQUENCE_MAGIC = 0x1717;
+const MAX_PAGE_BYTES = 32 * 1024;
 
 /**
  * Gives access to one local PostgreSQL. Nothing happens before the first call; an earlier agent's running
@@ -239,4 +259,59 @@ async function checkpoint(
   } finally {
     await connection.end();
   }
+}
+
+/** Writes which copy the data directory is (R3, R4). */
+async function writeMark(
+  context: InstanceContext,
+  mark: string,
+): Promise<void> {
+  const path = join(context.dataDir, FILE);
+  await writeDurably(path, `${mark}\n`);
+}
+
+/** Reads the data directory's copy mark; null if there is none. */
+async function readMark(
+  context: InstanceContext,
+): Promise<string | null> {
+  const text = await readTextFileIfExists(join(context.dataDir, FILE));
+  return text === null ? null : text.trim();
+}
+
+async function children(directory: string): Promise<string[]> {
+  const names = await readdir(directory).catch((error) =>
+    error.code === "ENOTDIR" ? [] : Promise.reject(error)
+  );
+  return names.map((name) => join(directory, name));
+}
+
+/** Recovery copies the init fork over a relation. A table's is empty, and an index has content only with its table. */
+async function isFilled(path: string): Promise<boolean> {
+  const { size } = await Deno.stat(path + INIT_FORK);
+  if (size === 0) return (await Deno.stat(path)).size > 0;
+  if (size > MAX_PAGE_BYTES) return false;
+  const empty = await Deno.readFile(path + INIT_FORK);
+  const magic = new DataView(empty.buffer).getUint32(size - 8, true);
+  if (magic !== SEQUENCE_MAGIC) return false;
+  const page = await Deno.readFile(path);
+  // A promotion may leave a page of zeros.
+  return page.some((byte) => byte !== 0) &&
+    page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
+}
+
+/** Lists the unlogged tables and sequences of a stopped server that a start in recovery would reset. */
+async function listFilledUnlogged(
+  { dataDir }: InstanceContext,
+): Promise<string[]> {
+  const below = async (paths: string[]): Promise<string[]> =>
+    (await Promise.all(paths.map(children))).flat();
+  const tablespaces = await below(await children(join(dataDir, "pg_tblspc")));
+  const databases = await below([join(dataDir, "base"), ...tablespaces]);
+  const filled: string[] = [];
+  for (const file of await below(databases)) {
+    if (!file.endsWith(INIT_FORK)) continue;
+    const path = file.slice(0, -INIT_FORK.length);
+    if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
+  }
+  return filled;
 }

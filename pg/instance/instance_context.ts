@@ -4,27 +4,39 @@ import {
   type Clock,
   currentUserAndGroup,
   pathExists,
+  pause,
+  sendSignal,
   systemClock,
 } from "../../base/mod.ts";
 import { type Connections, createConnections } from "./connection.ts";
+import { InstanceError, makePrivate } from "./errors.ts";
+import { readRules } from "./hba_rules.ts";
 import {
   createDataDirProcesses,
   type DataDirProcesses,
-} from "./data_dir_processes.ts";
-import { InstanceError } from "./errors.ts";
-import { makePrivate } from "./files.ts";
-import { readRules } from "./hba_rules.ts";
-import type { UserRules } from "./hba_types.ts";
-import { isLoginLocked } from "./titles.ts";
+  isLoginLocked,
+  pidsIn,
+  titleOf,
+} from "./processes.ts";
 import { type TlsState, writeTlsFiles } from "./tls.ts";
-import type { InstanceOptions, Postmaster } from "./types.ts";
-import { terminateUnauthenticated } from "./unauthenticated.ts";
+import type {
+  InstanceLog,
+  InstanceOptions,
+  Postmaster,
+  UserRules,
+} from "./types.ts";
 import type { WalReader } from "./wal_reader.ts";
 
 /** The kernel's bound on a socket's path is 108 with its closing zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
 const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
 const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
+/** The default interval at which PostgreSQL is polled. */
+export const INSTANCE_POLL_MS = 5;
+/** The process title of a backend that waits for a network client to authenticate. */
+const UNPROVEN = /\(\d+\) authentication$/;
+/** How long a terminated backend needs to free its connection slot. */
+const LEAVE_MS = 20;
 
 /** The resolved paths and shared state of an instance. */
 export interface InstanceContext {
@@ -176,5 +188,28 @@ export async function prepareInstanceContext(
   };
 }
 
-/** The default interval at which PostgreSQL is polled. */
-export const INSTANCE_POLL_MS = 5;
+/**
+ * Frees connection slots on a full server. Any client holds one while it authenticates, even one reserved for
+ * superusers. The affected clients must retry.
+ *
+ * @param dataDir The server's directory.
+ * @param clock The clock for the pause.
+ * @param log Logs the terminations.
+ * @returns Whether there may be room now.
+ */
+async function terminateUnauthenticated(
+  dataDir: string,
+  clock: Clock,
+  log: InstanceLog,
+): Promise<boolean> {
+  const pids = pidsIn(dataDir).filter((pid) => UNPROVEN.test(titleOf(pid)));
+  if (pids.length === 0) return false;
+  for (const pid of pids) sendSignal(pid, "SIGTERM");
+  log(
+    "warning",
+    "PostgreSQL had no free connection slot: unauthenticated connections were terminated",
+    { logins: pids.length },
+  );
+  await pause(clock, LEAVE_MS);
+  return true;
+}

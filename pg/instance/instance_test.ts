@@ -15,7 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./mod.ts";
+import { InstanceError } from "./errors.ts";
 import { pidsIn } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

@@ -2,15 +2,12 @@ import { type Lsn, parseLsn } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
-import {
-  impersonatesMemberSql,
-  revocableImpersonatorSql,
-} from "./impersonation.ts";
 import type { InstanceContext } from "./instance_context.ts";
+import { impersonatesMemberSql, revocableImpersonatorSql } from "./logins.ts";
 import { readPostmasterStatus } from "./postmaster.ts";
+import { helpersAmong, listTitles } from "./processes.ts";
 import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
-import { helpersAmong, listTitles } from "./titles.ts";
 import type {
   Drift,
   OutsideView,
@@ -18,7 +15,7 @@ import type {
   ReplicationView,
   ServerObservation,
 } from "./types.ts";
-import { segmentOfName } from "./wal_segments.ts";
+import { segmentOfName } from "./wal_reader.ts";
 
 const FAILOVER_SLOTS = `
   'failoverSlots', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', slot_name, 'isSynced', synced,

@@ -4,7 +4,7 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { waitForPostmasterExit } from "./postmaster_exit.ts";
+import { waitForPostmasterExit } from "./postmaster.ts";
 import { pidsIn } from "./processes.ts";
 
 async function postmasterOf({ instance }: TestInstance): Promise<number> {

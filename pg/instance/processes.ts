@@ -3,12 +3,21 @@ import {
   cwdOf,
   listPids,
   readCommandLine,
+  readProcessStat,
+  sendSignal,
   withNormalPriority,
 } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 
 /** More output than this of one command is cut off at the front. */
 const MAX_OUTPUT_CHARS = 256 * 1024;
+/** A client's title has its address. The rest of it, role and database, may read like a helper's. */
+export const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
+
+/** A backend that waits for a lock on a catalog before its session has begun. */
+const LOCKED_LOGIN =
+  /(?:\(\d+\)|\[local\]) (?:authentication|startup) waiting$/;
+const MAX_LINES = 8;
 
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
 const PASSED_ON = [
@@ -41,7 +50,7 @@ export function childEnvironment(): Record<string, string> {
 }
 
 /** How to run a command. */
-export interface CommandOptions {
+interface CommandOptions {
   readonly clock: Clock;
   readonly timeoutMs: number;
   readonly stdin?: string;
@@ -182,4 +191,125 @@ function ended(
       "timeout",
       `"${path}" did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`,
     );
+}
+
+// What the titles of a server's processes tell. They are there when every query blocks (R37).
+
+/** A process of the server. */
+interface TitledProcess {
+  readonly pid: number;
+  readonly title: string;
+}
+
+/** Lists the processes of the server in a data directory. */
+export function listTitles(dataDir: string): TitledProcess[] {
+  return pidsIn(dataDir).map((pid) => ({ pid, title: titleOf(pid) }));
+}
+
+/** The helper processes of one kind. */
+export function helpersAmong(
+  processes: readonly TitledProcess[],
+  kind: "startup" | "walreceiver",
+): TitledProcess[] {
+  const pattern = new RegExp(`^postgres: (?:.*: )?${kind}(?: |$)`);
+  return processes.filter(({ title }) =>
+    pattern.test(title) && !CLIENT_ADDRESS.test(title)
+  );
+}
+
+/** The postmaster's children that serve a client, or are too young to have a title. */
+export function clientsOf(
+  dataDir: string,
+  postmaster: number,
+): TitledProcess[] {
+  return listTitles(dataDir).filter(({ pid, title }) =>
+    (CLIENT_ADDRESS.test(title) || !title.startsWith("postgres: ")) &&
+    readProcessStat(pid)?.parent === postmaster
+  );
+}
+
+/** Whether a login of a role to a database waits for a lock. */
+export function isLoginLocked(
+  dataDir: string,
+  user: string,
+  database: string,
+): boolean {
+  return listTitles(dataDir).some(({ title }) =>
+    title.includes(` ${user} ${database} `) && LOCKED_LOGIN.test(title)
+  );
+}
+
+/**
+ * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is
+ * repeated only when all known ones have exited.
+ */
+export interface DataDirProcesses {
+  /** Whether any such process exists. */
+  isAny(): boolean;
+  /** Kills those not yet killed. Returns whether any remain. */
+  kill(): boolean;
+}
+
+/** Creates the tracker for a data directory. */
+export function createDataDirProcesses(dataDir: string): DataDirProcesses {
+  let seen: number[] = [];
+  let areKilled = false;
+
+  function lookAtAll(): void {
+    seen = pidsIn(dataDir);
+    areKilled = false;
+  }
+
+  function isAny(): boolean {
+    for (let last = seen.at(-1); last !== undefined; last = seen.at(-1)) {
+      if (cwdOf(last) === dataDir) return true;
+      seen.pop();
+    }
+    lookAtAll();
+    return seen.length > 0;
+  }
+
+  function kill(): boolean {
+    if (!areKilled) {
+      lookAtAll();
+      for (const pid of seen) sendSignal(pid, "SIGKILL");
+      areKilled = true;
+    }
+    return isAny();
+  }
+
+  return { isAny, kill };
+}
+
+/** Joins the last lines of a text into one. */
+export function lastLines(text: string): string {
+  const lines = text.trim().split("\n").map((line) => line.trim());
+  return lines.slice(-MAX_LINES).join(" | ");
+}
+
+/** The error lines of a command's output, or else its last lines. */
+export function faultLines(text: string): string {
+  const lines = text.split("\n").filter((line) =>
+    /\b(ERROR|FATAL|PANIC|error|DETAIL|HINT): /.test(line)
+  );
+  return lastLines(lines.length > 0 ? lines.join("\n") : text);
+}
+
+/** Says why a command failed. */
+export function commandFailed(
+  what: string,
+  result: SubprocessResult,
+  wayOut: string,
+): InstanceError {
+  const said = faultLines(`${result.stdout}\n${result.stderr}`);
+  if (/No space left on device|Disk quota exceeded/.test(said)) {
+    return new InstanceError(
+      "disk_full",
+      `${what} found no space left: free some, or use a larger disk (${said})`,
+    );
+  }
+  return new InstanceError(
+    "command_failed",
+    `${what} failed: ${said}. ${wayOut}`,
+  );
 }

@@ -12,7 +12,8 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { type InstanceError, isHotStandbyOffError } from "./mod.ts";
+import type { InstanceError } from "./errors.ts";
+import { isHotStandbyOffError } from "./promote.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH = new Map([

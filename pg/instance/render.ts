@@ -5,14 +5,13 @@ import {
   readTextFileIfExists,
 } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
-import { replaceIfChanged, writeDurably, writeIfChanged } from "./files.ts";
+import { measureRetention, retentionSetting } from "./disk.ts";
+import { replaceIfChanged, writeDurably, writeIfChanged } from "./errors.ts";
 import { formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import { rulesToOpen } from "./hba_rules.ts";
 import type { InstanceContext } from "./instance_context.ts";
-import type { ReplicationLogin } from "./login_types.ts";
 import { findPostmaster } from "./postmaster.ts";
 import { reloadServer } from "./reload.ts";
-import { measureRetention, retentionSetting } from "./retention.ts";
 import {
   DEFAULT_SETTINGS,
   fixedSettings,
@@ -23,7 +22,7 @@ import {
   userSettings,
 } from "./settings.ts";
 import { tlsSettings, writeTlsFiles } from "./tls.ts";
-import type { ServerFileSettings } from "./types.ts";
+import type { ReplicationLogin, ServerFileSettings } from "./types.ts";
 
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";
 

@@ -1,4 +1,3 @@
-import { NO_CONTENT } from "./bootstrap_content.ts";
 import { assert, assertEquals } from "@std/assert";
 import { basename, dirname } from "node:path";
 import {
@@ -13,7 +12,8 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { createScramVerifier } from "./verifier.ts";
+import { NO_CONTENT } from "./initialize.ts";
+import { createScramVerifier } from "./logins.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));

@@ -7,8 +7,9 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { connectPostgres } from "../../tests/kits/postgres/wire.ts";
-import { createScramVerifier, type ReplicationRoles } from "./mod.ts";
+import { connectPostgres } from "../../tests/kits/postgres/mod.ts";
+import { createScramVerifier } from "./logins.ts";
+import type { ReplicationRoles } from "./types.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;

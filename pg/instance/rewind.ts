@@ -6,12 +6,11 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import { checkStopped } from "./clone.ts";
-import { faultLines } from "./faults.ts";
-import { writeDurably } from "./files.ts";
+import { writeDurably } from "./errors.ts";
 import { inspectDataDir, rewindMarker } from "./inspect.ts";
 import type { InstanceContext } from "./instance_context.ts";
 import { removeStaleFiles } from "./postmaster.ts";
-import { runCommand } from "./processes.ts";
+import { faultLines, runCommand } from "./processes.ts";
 import {
   writeClosedFiles,
   writePassFile,
@@ -24,7 +23,7 @@ import {
   segmentOf,
   segmentOfName,
   walSegmentName,
-} from "./wal_segments.ts";
+} from "./wal_reader.ts";
 
 /** R29: why this directory cannot be rewound; null when it can. */
 function hindrance(

@@ -15,7 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { segmentOf, segmentOfName } from "./wal_segments.ts";
+import { segmentOf, segmentOfName } from "./wal_reader.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -9,14 +9,15 @@ import {
 import { InstanceError } from "./errors.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import { findPostmaster, requirePostmaster } from "./postmaster.ts";
-import { pidsIn, titleOf } from "./processes.ts";
-import { signalReload } from "./reload.ts";
 import {
   CLIENT_ADDRESS,
   clientsOf,
   helpersAmong,
   listTitles,
-} from "./titles.ts";
+  pidsIn,
+  titleOf,
+} from "./processes.ts";
+import { signalReload } from "./reload.ts";
 
 const WAL_SENDERS_TIMEOUT_MS = 5_000;
 
@@ -29,6 +30,7 @@ export const ARCHIVE_SLOT = "pgraft_archive";
 /** Children of the postmaster that pg_stat_activity does not list. */
 const UNLISTED_HELPERS =
   /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
+const POLL_MS = 2;
 
 function isUnlistedHelper(title: string): boolean {
   return UNLISTED_HELPERS.test(title) && !CLIENT_ADDRESS.test(title);
@@ -325,5 +327,27 @@ export async function dropSlot(
   throw new InstanceError(
     "timeout",
     `The slot ${name} could not be dropped within ${timeoutMs} ms: somebody goes on to stream from it`,
+  );
+}
+
+/**
+ * Ends the stream of a standby whose files name no upstream, and resolves when its walreceiver has exited (R12, T13,
+ * T39). The server may start another one before it has read those files. That one can't log in: the password file is
+ * empty, and a walreceiver reads it only after it has set its title.
+ */
+export async function stopReceiving(
+  context: InstanceContext,
+  { timeoutMs }: { readonly timeoutMs: number },
+): Promise<void> {
+  await signalReload(context, timeoutMs);
+  const isGone = await pollUntil(() => {
+    const left = helpersAmong(listTitles(context.dataDir), "walreceiver");
+    for (const { pid } of left) sendSignal(pid, "SIGTERM");
+    return left.length === 0 || null;
+  }, { clock: context.clock, timeoutMs, everyMs: POLL_MS });
+  if (isGone) return;
+  throw new InstanceError(
+    "timeout",
+    `The walreceiver did not end within ${timeoutMs} ms: the disk or the machine may be stuck`,
   );
 }

@@ -1,15 +1,15 @@
 import { assertEquals } from "@std/assert";
 import { endOfLifeWarning, syncRaceFixedIn } from "./binaries.ts";
-import { crc32c } from "./crc32c.ts";
+import { crc32c } from "./control_file.ts";
 import {
   configuredLimits,
   conninfo,
   fixedSettings,
   mergeAutoConf,
+  ownedReason,
   quoteSetting,
   userSettings,
 } from "./settings.ts";
-import { ownedReason } from "./mod.ts";
 
 Deno.test("mergeAutoConf() keeps the lines of others and puts the owned last (R27)", () => {
   const former = [

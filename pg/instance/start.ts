@@ -6,19 +6,19 @@ import {
   readTextFileIfExists,
   removeIfThere,
 } from "../../base/mod.ts";
-import { disableBadLines, findUnreadableLines } from "./bad_lines.ts";
 import { readControl } from "./control_file.ts";
 import { diskFreeBytes } from "./disk.ts";
 import { InstanceError, isLocked } from "./errors.ts";
-import { lastLines } from "./faults.ts";
 import { inspectDataDir } from "./inspect.ts";
 import { INSTANCE_POLL_MS, type InstanceContext } from "./instance_context.ts";
 import {
   findPostmaster,
+  openLog,
   readPostmasterStatus,
   removeStaleFiles,
 } from "./postmaster.ts";
-import { pidsIn, runCommand } from "./processes.ts";
+import { lastLines, pidsIn, runCommand } from "./processes.ts";
+import { disableBadLines, findUnreadableLines } from "./reload.ts";
 import {
   activeFiles,
   userParametersFor,
@@ -26,7 +26,6 @@ import {
   writeParameters,
   writeStandbySignal,
 } from "./render.ts";
-import { openLog } from "./server_log.ts";
 import {
   commandLineSettings,
   configuredLimits,
@@ -195,7 +194,7 @@ async function tryOnce(
 }
 
 /** A server that was started and has not answered yet. */
-export interface LaunchedServer {
+interface LaunchedServer {
   readonly pid: number;
   /** The server log's size at the start. */
   readonly logBytes: number;
@@ -263,7 +262,7 @@ export function withConfiguredLimits(
 }
 
 /** Overrides for a single start. */
-export interface StartOverrides {
+interface StartOverrides {
   /** Replaces the minimum limits from pg_control. */
   readonly given: UserParameters;
   /** Overrides all other settings. */

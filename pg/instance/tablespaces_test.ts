@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
+import { longTest } from "../../tests/kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -15,9 +16,8 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import type { CloneOptions } from "./mod.ts";
-import { locationsOf, mapTablespaces } from "./tablespaces.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { locationsOf, mapTablespaces } from "./disk.ts";
+import type { CloneOptions } from "./types.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(

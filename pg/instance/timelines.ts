@@ -10,12 +10,27 @@ import {
 import { readControl } from "./control_file.ts";
 import { InstanceError } from "./errors.ts";
 import type { InstanceContext } from "./instance_context.ts";
+import type { FoundWalEnd, WalCount, WalEndQuestion } from "./types.ts";
+import { hasRecordAfter, WalReader } from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 
 /** A bound on how far a timeline may be ahead; each number on the way is a file. */
 const MAX_FILLERS = 10_000;
+/** A WAL segment's name: the timeline, then the segment number in two halves. */
+const SEGMENT_NAME = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?$/;
+/** One call reads this much at most, so that a long backlog does not delay the agent's reports. */
+const MAX_READ_BYTES = 8 << 20;
+/** A report must not hold up a rejoin, so more WAL than this is not counted. */
+const MAX_COUNTED_BYTES = 2 ** 34;
+
+const TRANSACTION = { manager: 1, operationMask: 0x70 };
+
+/** `COMMIT` and `COMMIT PREPARED`. */
+const COMMITS: readonly number[] = [0x00, 0x30];
+
+const LOGICAL_MESSAGE_MANAGER = 21;
 
 /** PostgreSQL's name of a timeline's history file. */
 export function historyFileName(timeline: number): string {
@@ -151,9 +166,6 @@ export async function readTimelineFork(
   return switchLsn === null ? null : { parent: Number(match?.[1]), switchLsn };
 }
 
-/** A WAL segment's name: the timeline, then the segment number in two halves. */
-const SEGMENT_NAME = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(\.partial)?$/;
-
 interface Segment {
   readonly timeline: number;
   /** The segment number. */
@@ -214,4 +226,72 @@ export async function oldestWalLsn(
   if (!there.has(oldest)) return null;
   while (there.has(oldest - 1)) oldest -= 1;
   return oldest * segmentBytes;
+}
+
+/**
+ * Finds the end of WAL in the files (R37). Returns "reading" if it must be called again to get there, and null if the
+ * directory has no valid pg_control.
+ */
+export async function findWalEnd(
+  context: InstanceContext,
+  { run, replayLsn }: WalEndQuestion,
+): Promise<FoundWalEnd | "reading" | null> {
+  const { dataDir, walSearch } = context;
+  // PostgreSQL copies the label into pg_control before it renames it, so the label is read first.
+  const label = replayLsn === null
+    ? await readTextFileIfExists(join(dataDir, "backup_label"))
+    : null;
+  const control = await readControl(dataDir);
+  if (typeof control === "string") return null;
+  const { segmentBytes } = control;
+  const { last } = walSearch;
+  let reader = last?.run === run && last.reader.endLsn >= (replayLsn ?? 0)
+    ? last.reader
+    : null;
+  const labelLsn = parseLsn(
+    /^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "",
+  );
+  const startLsn = replayLsn ?? labelLsn ?? control.redoLsn;
+  if (
+    reader === null &&
+    (replayLsn === null ||
+      await hasRecordAfter(dataDir, segmentBytes, replayLsn))
+  ) {
+    reader = new WalReader(dataDir, segmentBytes, startLsn);
+    walSearch.last = { run, reader };
+  }
+  if (reader && !await reader.read(MAX_READ_BYTES)) return "reading";
+  const lsn = reader?.endLsn ?? startLsn;
+  return {
+    lsn,
+    timeline: await timelineAt(context, lsn) ?? control.timeline,
+    isShort: lsn <= control.checkpointLsn || lsn < control.minRecoveryLsn,
+  };
+}
+
+/** Counts the WAL from the start of a record on; null if that is not possible (R29). */
+export async function countDiscardedWal(
+  { dataDir }: InstanceContext,
+  fromLsn: Lsn,
+): Promise<WalCount | null> {
+  const control = await readControl(dataDir);
+  if (typeof control === "string") return null;
+  const count: WalCount = { bytes: 0, commits: 0 };
+  const probes = new Set<number>();
+  const reader = new WalReader(
+    dataDir,
+    control.segmentBytes,
+    fromLsn,
+    ({ bytes, xid, manager, operation, head }) => {
+      count.bytes += bytes;
+      const isProbe = manager === LOGICAL_MESSAGE_MANAGER &&
+        String.fromCharCode(...head).endsWith("pgraft\0");
+      if (isProbe) probes.add(xid);
+      const isCommit = manager === TRANSACTION.manager &&
+        COMMITS.includes(operation & TRANSACTION.operationMask);
+      if (isCommit && !probes.delete(xid)) count.commits++;
+    },
+  );
+  const isWhole = await reader.read(MAX_COUNTED_BYTES);
+  return isWhole && count.bytes > 0 ? count : null;
 }

@@ -5,13 +5,12 @@ import {
   messageOf,
   pathExists,
 } from "../../base/mod.ts";
-import { InstanceError } from "./errors.ts";
-import { makePrivate, writeIfChanged } from "./files.ts";
+import { InstanceError, makePrivate, writeIfChanged } from "./errors.ts";
 import type { InstanceOptions } from "./types.ts";
 
 const KINDS = ["cert", "key", "ca"] as const;
 /** The parts of an identity. */
-export type TlsKind = "cert" | "key" | "ca";
+type TlsKind = "cert" | "key" | "ca";
 
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths(

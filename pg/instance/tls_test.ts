@@ -15,7 +15,8 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { checkPostgresConfig, InstanceError } from "./mod.ts";
+import { checkPostgresConfig } from "./config_check.ts";
+import { InstanceError } from "./errors.ts";
 
 interface Certificates {
   readonly cert: string;

@@ -1,9 +1,8 @@
 import { join } from "node:path";
 import { type Clock, pathExists, removeIfThere } from "../../base/mod.ts";
 import type { Binaries } from "./binaries.ts";
-import { commandFailed } from "./faults.ts";
-import { makePrivate } from "./files.ts";
-import { runCommand } from "./processes.ts";
+import { makePrivate } from "./errors.ts";
+import { commandFailed, runCommand } from "./processes.ts";
 
 /** How long PostgreSQL may take to read its files, and to make the directory for that. */
 const CHECK_TIMEOUT_MS = 30_000;
@@ -41,7 +40,7 @@ export interface TrialStartContext {
 }
 
 /** The files and settings to test. */
-export interface StartFiles {
+interface StartFiles {
   /** Its pg_hba.conf. */
   readonly hba: string;
   /** Further files, by name, and settings that can name them. */

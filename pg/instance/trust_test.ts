@@ -10,7 +10,7 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./mod.ts";
+import { InstanceError } from "./errors.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

@@ -1,14 +1,23 @@
-import type { Clock, HostPort, Lsn } from "../../base/mod.ts";
-import type { NamedHbaRule, SlotSettings } from "../cluster/mod.ts";
+import { join } from "node:path";
+import {
+  type Clock,
+  type HostPort,
+  type Lsn,
+  readTextFileIfExists,
+} from "../../base/mod.ts";
+import type {
+  FailoverSlot,
+  NamedHbaRule,
+  SlotSettings,
+} from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import type { ControlData, ShutdownCheckpoint } from "./control_file.ts";
-import type { ClientAccess } from "./hba_types.ts";
-import type { ReplicationLogin, ReplicationRoles } from "./login_types.ts";
-import type { SlotAccess, SlotObservation } from "./slot_types.ts";
-import type { ServerStopOptions } from "./stop_types.ts";
-import type { UpgradeMark } from "./upgrade_mark.ts";
-import type { WalFile } from "./wal_segments.ts";
+import { writeDurably } from "./errors.ts";
+import type { WalFile } from "./wal_reader.ts";
+
+/** In the data directory, so that one rename puts the data and its origin in place. */
+const FILE = "pgraft_upgrade.json";
 
 /** Logs a message. */
 export type InstanceLog = (
@@ -574,4 +583,133 @@ export interface Instance extends ClientAccess, SlotAccess {
   ): Promise<DedicatedConnection>;
   /** Closes the connections. PostgreSQL keeps running. */
   close(): Promise<void>;
+}
+
+/** A whole set of pg_hba rules. */
+export interface HbaRuleSet {
+  /** The version of the cluster's configuration that has these rules; 0 for the node's own file. */
+  readonly version: number;
+  readonly rules: readonly NamedHbaRule[];
+}
+
+/** The result of one login over TCP. */
+export type LoginCheck =
+  | { readonly kind: "ok" }
+  /** All connection slots for clients are taken. */
+  | { readonly kind: "full" }
+  | { readonly kind: "refused"; readonly why: string };
+
+/** Why PostgreSQL does not take the users' rules for pg_hba. */
+export interface RulesFault {
+  readonly why: string;
+  /** Whether no client can log in, because there are no earlier rules to fall back to. */
+  readonly isShut: boolean;
+}
+
+/** The users' rules for pg_hba. */
+export interface UserRules {
+  /** The configured rules. */
+  wanted: HbaRuleSet;
+  /** The last set that PostgreSQL accepted; null for none. */
+  accepted: HbaRuleSet | null;
+  /** Why the configured rules were rejected; null if they are valid or unchecked. */
+  fault: RulesFault | null;
+}
+
+/** The part of an instance that decides and checks whether clients can log in. */
+export interface ClientAccess {
+  /** Sets the pg_hba rules that shall be in force. They replace accepted rules only after `validateWantedRules`. */
+  wantRules(rules: HbaRuleSet): Promise<void>;
+  /**
+   * Has PostgreSQL parse the wanted rules. An accepted set is stored durably, and the next `render` writes it. If
+   * PostgreSQL refuses one rule, the previous set stays in force.
+   */
+  validateWantedRules(): Promise<RulesFault | null>;
+  /** Returns the newest set that PostgreSQL accepted, or null. */
+  acceptedRules(): Promise<HbaRuleSet | null>;
+  /** Returns why PostgreSQL would refuse the rules, or null. Needs no running server. */
+  checkRules(rules: readonly NamedHbaRule[]): Promise<string | null>;
+  /** Returns the first error in `pg_hba_file_rules`, or null. */
+  findRulesFault(
+    options: { readonly timeoutMs: number },
+  ): Promise<string | null>;
+  /** On a primary: creates or repairs the role of `checkLogin`, and returns its new password. */
+  resetLoginCheckRole(): Promise<string>;
+  /** Logs in as a client does: over TCP, with a password, without any privilege. */
+  checkLogin(password: string): Promise<LoginCheck>;
+}
+
+/** The login that a member uses to stream, clone and rewind. */
+export interface ReplicationLogin {
+  /** The member's own role. */
+  readonly replicationUser: string;
+  /** Goes into the password file and nowhere else. */
+  readonly replicationPassword: string;
+}
+
+/** Maps the roles that may stream, clone and rewind to their password verifiers. */
+export type ReplicationRoles = ReadonlyMap<string, string>;
+
+/** The replication slots of a running server. */
+export interface SlotObservation {
+  /** Physical slots that can be streamed from. */
+  readonly slots: readonly string[];
+  /** Those of them that hold back vacuum while nobody streams from them. */
+  readonly idleSlots: readonly string[];
+  /** Logical slots with `failover = true`; none before PostgreSQL 17. */
+  readonly failoverSlots: readonly FailoverSlot[];
+  /** The processes that use them. */
+  readonly slotReaderPids: readonly number[];
+  /** The worker that copies them to this standby; null if none runs. */
+  readonly slotSyncPid: number | null;
+}
+
+/** The operations on replication slots. */
+export interface SlotAccess {
+  /** Creates missing slots, and drops pgraft's unwanted ones with their walsenders. */
+  setSlots(wanted: readonly string[]): Promise<void>;
+  /** Moves unused slots forward to their members' positions, but not beyond the last checkpoint. */
+  advanceSlots(positions: ReadonlyMap<string, Lsn>): Promise<void>;
+  /** Drops a slot, and terminates its reader. */
+  dropSlot(name: string): Promise<void>;
+  /** Signals one of the server's processes, unless it has exited. */
+  signalProcess(pid: number, signal: "SIGHUP" | "SIGTERM"): Promise<void>;
+}
+
+/** How to stop a server. */
+export interface ServerStopOptions {
+  /** When what is left is killed. */
+  readonly timeoutMs?: number;
+  /** Whether the backlog of `archive_command` stays. */
+  readonly skipsArchiver?: boolean;
+  /** Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down. */
+  readonly ends?: readonly number[];
+}
+
+/** Which database pg_upgrade read, and when. */
+export interface UpgradeMark {
+  /** The old system identifier. */
+  readonly systemId: string;
+  /** The epoch in which the old server was the primary. */
+  readonly epoch: number;
+  /** When the old server was stopped, in milliseconds since 1970. */
+  readonly stoppedAtMs: number;
+  /** When pg_upgrade ended. */
+  readonly upgradedAtMs: number;
+}
+
+/** Records the origin of an upgraded data directory. */
+export async function writeUpgradeMark(
+  dataDir: string,
+  mark: UpgradeMark,
+): Promise<void> {
+  await writeDurably(join(dataDir, FILE), `${JSON.stringify(mark)}\n`);
+}
+
+/** Reads the origin of a data directory; null if it was never upgraded. */
+export async function readUpgradeMark(
+  dataDir: string,
+): Promise<UpgradeMark | null> {
+  const text = await readTextFileIfExists(join(dataDir, FILE));
+  return text === null ? null : JSON.parse(text);
 }

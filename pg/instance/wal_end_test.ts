@@ -7,9 +7,9 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { retentionBytes } from "./retention.ts";
+import { retentionBytes } from "./disk.ts";
 import type { FoundWalEnd } from "./types.ts";
-import { segmentOf, walSegmentName } from "./wal_segments.ts";
+import { segmentOf, walSegmentName } from "./wal_reader.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -19,12 +19,12 @@ import {
 } from "../cluster/mod.ts";
 import {
   areSessionsHeld,
+  findLackedSlots,
   isStopPrepared,
   isTargetReady,
   plannedStopOf,
 } from "./planned_stop.ts";
 import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
-import { findLackedSlots } from "./slot_readiness.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;

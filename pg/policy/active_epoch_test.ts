@@ -1,15 +1,17 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  alive,
   applyAccepted,
   copy,
   member,
   membersById,
   openState,
+  rule,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
-  rule,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import {

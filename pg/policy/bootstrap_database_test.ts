@@ -1,8 +1,7 @@
 import { assertEquals } from "@std/assert";
+import { member, membersById } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   alive,
-  member,
-  membersById,
   policyInput,
   report,
   unheard,

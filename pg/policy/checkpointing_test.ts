@@ -1,15 +1,17 @@
 import { assertEquals } from "@std/assert";
 import {
-  cutStandby,
   grantedState,
   openState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  cutStandby,
   primaryServer,
-  type RenderedState,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
-import { wantsCheckpoint } from "./checkpointing.ts";
+import { wantsCheckpoint } from "./local_copy.ts";
+import type { RenderedState } from "./view.ts";
 
 /** Epoch 2 of node 2 is open. */
 function opened(): ClusterState {

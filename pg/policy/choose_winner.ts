@@ -1,3 +1,4 @@
+import type { Lsn } from "../../base/mod.ts";
 import {
   type ClusterPhase,
   type ClusterState,
@@ -7,9 +8,9 @@ import {
   type Coverage,
   type DataMember,
   type EpochEndReason,
+  formatPosition,
   isBelowFlushed,
   isSameCopy,
-  type Lsn,
   type MemberId,
   newestGrant,
   type Position,
@@ -17,6 +18,12 @@ import {
   type SealedAt,
   uncoveredRules,
 } from "../cluster/mod.ts";
+import type { PolicyInput } from "./report.ts";
+
+/** A replay backlog up to this size takes negligible time. */
+const READY_BYTES = 1 << 24;
+/** How long a member whose agent is up may take to seal before the old primary wins without it. */
+const EVIDENCE_WAIT_MS = 60_000;
 
 /** A member that is sealed for the current attempt. */
 export interface SealedMember {
@@ -154,9 +161,6 @@ export function isEligible(
   return !tags.nofailover && !maintenance && !leaving;
 }
 
-/** A replay backlog up to this size takes negligible time. */
-const READY_BYTES = 1 << 24;
-
 /**
  * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
  * runs and admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the previous
@@ -204,4 +208,72 @@ function compareRanks(a: readonly number[], b: readonly number[]): number {
     if (difference !== 0) return difference;
   }
   return 0;
+}
+
+/** An old primary that has less WAL than it once sent. */
+export interface Damage {
+  readonly primary: SealedMember;
+  readonly text: string;
+  /** Whether its commits waited for no standby, so that no other copy need have them. */
+  readonly wasAlone: boolean;
+}
+
+/**
+ * Finds the sealed primaries that have lost WAL. A primary sends only what it has flushed, so within its epoch no
+ * standby is ever ahead of it (R38).
+ */
+export function findDamage(
+  { rules, flushed }: ClusterState,
+  sealed: readonly SealedMember[],
+): Damage[] {
+  const known: Position[] = [
+    ...sealed.map(({ position }) => position),
+    ...flushed ? [flushed] : [],
+  ].toSorted((a, b) => comparePositions(b, a));
+  return sealed.flatMap((primary) => {
+    const own = rules.filter((rule) => isSameCopy(rule.primary, primary.copy));
+    const sent = known.find((one) =>
+      own.some(({ epoch }) => epoch === one.epoch)
+    );
+    if (!sent || comparePositions(primary.position, sent) >= 0) return [];
+    return [{
+      primary,
+      text: `The disk of node ${primary.member.id} has lost WAL: it ends at ${
+        formatPosition(primary.position)
+      }, but standbys had received it up to ${formatPosition(sent)}`,
+      wasAlone: own.some(({ required }) => required === 0),
+    }];
+  });
+}
+
+/**
+ * The members to wait for before a primary's word is taken for the end of its WAL. After a crash only the others can
+ * show that it has lost some (R38).
+ */
+export function awaitedEvidence(
+  state: ClusterState,
+  { attempt, epoch }: SealingPhase,
+  sealed: readonly SealedMember[],
+  blank: readonly SealedAt[],
+  { observations, settings, phaseMs }: PolicyInput,
+): number[] {
+  const trusted = sealed.filter(({ copy, isShutDown }) =>
+    isShutDown && attempt.kind === "planned" ||
+    !state.rules.some(({ primary }) => isSameCopy(primary, copy))
+  );
+  const covering = [...trusted.map(toSealedAt), ...blank];
+  if (uncoveredRules(state, covering).length === 0) return [];
+  if (phaseMs >= EVIDENCE_WAIT_MS) return [];
+  return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
+    const seen = observations.get(id);
+    // An agent that was gone may be starting again, and have sent no report yet.
+    const isUp = (seen?.absentMs ?? phaseMs) < settings.electionTimeoutMs &&
+      (seen?.agent !== "gone" || seen.absentMs < seen.silentMs);
+    const report = seen?.agent === "alive" ? seen.report : null;
+    const hasNothing = report &&
+      (report.sealed === epoch || report.incarnation === null ||
+        report.state === "failed");
+    return incarnation !== null && !stopped && isUp && !hasNothing &&
+      !sealed.some(({ member }) => member.id === id);
+  }).map(({ id }) => id);
 }

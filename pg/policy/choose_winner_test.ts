@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
-  alive,
   applyAccepted,
   copy,
   grantAt,
@@ -9,8 +8,11 @@ import {
   member,
   membersById,
   openState,
-  sealedReport,
   sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
+  sealedReport,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import {

@@ -1,18 +1,20 @@
 import { assertEquals } from "@std/assert";
 import {
-  alive,
   member,
   membersById,
   openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
   sealedReport,
-  sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { explainMembers } from "./explain.ts";
 import type { Observation } from "./report.ts";
+import { explainMembers } from "./service.ts";
 
 function codes(
   seen: Readonly<Record<number, Observation>>,

@@ -2,8 +2,8 @@ import { assert, assertEquals } from "@std/assert";
 import {
   applyAccepted,
   openState,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
-import { yieldsForFullDisk } from "./full_disk.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { yieldsForFullDisk } from "./local_copy.ts";
 
 Deno.test("a full primary yields only to standbys that can go on without it", () => {
   const all = (): boolean => true;

@@ -10,28 +10,40 @@ import {
   hasLeftRules,
   isSameCopy,
   type MemberId,
+  newestRule,
   type Position,
   positionOf,
+  roleName,
   slotName,
   type Timeline,
 } from "../cluster/mod.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView } from "./view.ts";
-
-/** A phase in which a member is or is becoming the primary. */
-export type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
-
-/** The active epoch's phase and grant. */
-export interface ActiveEpoch {
-  readonly phase: ActivePhase;
-  readonly grant: Grant;
-}
+import type { AgentStep, Job, LocalView } from "./view.ts";
 
 /** The step of a primary that serves clients, or of a standby that streams. */
 export const HEALTHY_IDLE: AgentStep = { kind: "idle", isHealthy: true };
 
 /** What a member does whose end of WAL is not known yet. */
 export const READING_WAL = "Reading the local WAL to find its end";
+/**
+ * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
+ */
+export const UNGRANTED: Epoch = -1;
+const MARK_CHARS = 12;
+/** How long a clone or rewind from an earlier epoch may make no progress. */
+const STALE_JOB_PATIENCE_MS = 10_000;
+/** With less, tables can't grow. The write probe does not notice, because WAL segments are reused. */
+const FULL_BELOW_BYTES = 1 << 20;
+/** A standby with less would be full again right after it took over. */
+export const DISK_ROOM_BYTES = 256 << 20;
+
+/** A phase in which a member is or is becoming the primary. */
+type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
+
+/** The active epoch's phase and grant. */
+export interface ActiveEpoch {
+  readonly phase: ActivePhase;
+  readonly grant: Grant;
+}
 
 /** The active epoch if it was granted to the local copy; otherwise null. */
 export function localEpoch(
@@ -81,11 +93,6 @@ export function isRegisteredCopy(
 ): boolean {
   return isSameCopy(copyOf(state, view.id), localCopy(view));
 }
-
-/**
- * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
- */
-export const UNGRANTED: Epoch = -1;
 
 /** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
 export function markDataUngranted(
@@ -169,4 +176,128 @@ export function knownEnd(
   const { end } = server;
   const isUsable = saved.rewound === 0 && failedStarts === 0 && !end?.isShort;
   return end && isUsable ? end : null;
+}
+
+/** Maps the roles that may stream, clone and rewind to their password verifiers. */
+function wantedRoles(state: ClusterState): Map<string, string> {
+  const wanted = new Map<string, string>();
+  for (const member of state.members.values()) {
+    const { id, verifier } = member;
+    if (hasLeftRules(state, member)) continue;
+    wanted.set(roleName(id), verifier);
+  }
+  return wanted;
+}
+
+/**
+ * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
+ * the primary, but must terminate unwanted sessions itself.
+ */
+export function planLogins(
+  state: ClusterState,
+  view: LocalView,
+): AgentStep | null {
+  const { server, logins: { roles, users } } = view;
+  const members = wantedRoles(state);
+  const isWanted = (name: string): boolean => members.has(name);
+  const isRight = server.kind !== "primary" ||
+    ([...roles.keys()].every(isWanted) &&
+      [...members].every(([name, verifier]) => roles.get(name) === verifier));
+  return isRight && users.every(isWanted)
+    ? null
+    : { kind: "set_logins", members };
+}
+
+/** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
+export function verifierFingerprint(verifier: string): string {
+  return verifier.slice(-MARK_CHARS);
+}
+
+/** The fingerprints of the member passwords that this server accepts. */
+export function acceptedFingerprints(
+  { logins: { roles } }: LocalView,
+): string[] {
+  return [...roles.values()].map(verifierFingerprint);
+}
+
+/** Proposes `exclude` for a leaving member that can no longer log in. */
+export function planExclusion(
+  state: ClusterState,
+  { server }: LocalView,
+): AgentStep | null {
+  if (server.kind !== "primary") return null;
+  for (const member of state.members.values()) {
+    if (member.excluded || !hasLeftRules(state, member)) continue;
+    const { id } = member;
+    return { kind: "propose", command: { type: "exclude", id } };
+  }
+  return null;
+}
+
+/**
+ * Whether the local primary should run a checkpoint on its new timeline, which pg_rewind needs (T17). Normally it
+ * opens first, so that clients need not wait. But a member that waits to be rewound may be the only one that can
+ * confirm the barrier, so the checkpoint then comes before the opening.
+ *
+ * @param state The replicated state.
+ * @param view The state of the local PostgreSQL.
+ * @param isAwaited Whether another member reports that it waits for the checkpoint.
+ * @returns Whether to run a checkpoint now.
+ */
+export function wantsCheckpoint(
+  state: ClusterState,
+  view: LocalView,
+  isAwaited: boolean,
+): boolean {
+  const { server, saved, rendered, checkpointEpoch } = view;
+  const active = localEpoch(state, view);
+  if (!active || server.kind !== "primary") return false;
+  const { phase: { kind, epoch } } = active;
+  if (saved.epoch !== epoch || checkpointEpoch === epoch) return false;
+  const isOpen = kind === "open" && rendered.hba === "open";
+  return isOpen || isAwaited;
+}
+
+/**
+ * Whether a clone or rewind should be aborted: a newer epoch is active, and the source, which may be frozen or have a
+ * hung disk, has sent nothing for a while. A job that makes progress continues, because it may be nearly done.
+ */
+export function isJobStale(
+  { phase }: ClusterState,
+  { kind, epoch }: Job,
+  stillMs: number,
+): boolean {
+  const isCopy = kind === "clone" || kind === "rewind";
+  const hasPrimary = phase.kind === "granted" || phase.kind === "open";
+  return isCopy && hasPrimary && epoch < phase.epoch &&
+    stillMs >= STALE_JOB_PATIENCE_MS;
+}
+
+/**
+ * Whether a primary gives up because its disk is full (R7). It does so only if its standbys can go on without it:
+ * otherwise it is better to keep serving reads.
+ *
+ * @param state The replicated state.
+ * @param freeBytes The free space of the primary; null if unknown.
+ * @param hasRoom Whether a member streams and has room on its disk.
+ */
+export function yieldsForFullDisk(
+  state: ClusterState,
+  freeBytes: number | null,
+  hasRoom: (id: MemberId) => boolean,
+): boolean {
+  const rule = newestRule(state);
+  if (
+    freeBytes === null || freeBytes >= FULL_BELOW_BYTES || state.paused ||
+    !rule?.required
+  ) return false;
+  if (state.mode === "strict" && rule.standbys.length <= rule.required) {
+    return false;
+  }
+  return rule.standbys.every(({ id }) => hasRoom(id)) &&
+    rule.standbys.some(({ id }) => {
+      const member = state.members.get(id);
+      return member && !member.tags.nofailover && !member.maintenance &&
+        !member.leaving;
+    });
 }

@@ -3,9 +3,11 @@ import {
   copy,
   grantedState,
   openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   primaryServer,
   primaryTestView,
-  sealingState,
   standby,
   testView,
   type ViewPatch,

@@ -1,14 +1,16 @@
 import { assertEquals } from "@std/assert";
-import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   copy,
   grantedState,
-  loginsOf,
   member,
   openState,
+  rule,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
+import {
+  loginsOf,
   primaryServer,
   primaryTestView,
-  rule,
   testView,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../cluster/mod.ts";

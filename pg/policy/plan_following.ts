@@ -1,3 +1,4 @@
+import type { Lsn } from "../../base/mod.ts";
 import {
   type ClusterState,
   type Copy,
@@ -8,7 +9,6 @@ import {
   hasLostOwnWal,
   holdsLostWal,
   isBeyondBranch,
-  type Lsn,
   mayBeAcknowledged,
   type MemberId,
   newestRule,
@@ -24,13 +24,18 @@ import {
   isUngrantedTimeline,
   knownPosition,
   markDataUngranted,
+  planLogins,
   planSlots,
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
-import { planLogins } from "./logins.ts";
-import type { AgentStep, DivergedWal } from "./steps.ts";
-import type { LocalView, ServerView, StandbyServer } from "./view.ts";
+import type {
+  AgentStep,
+  DivergedWal,
+  LocalView,
+  ServerView,
+  StandbyServer,
+} from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
 export function planFollowing(

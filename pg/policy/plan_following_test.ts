@@ -1,5 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import {
+  copy,
+  grantAt,
+  grantedState,
+  openState,
+  rule,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   EMPTY,
   nextStepKind,
   runPlan,
@@ -7,13 +14,8 @@ import {
   UNUSABLE,
 } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
-  copy,
   cutStandby,
-  grantAt,
-  grantedState,
-  openState,
   primaryServer,
-  rule,
   standby,
   testView,
   type ViewPatch,
@@ -21,8 +23,12 @@ import {
 import type { ClusterState, GrantProof, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+import type {
+  AgentStep,
+  LocalView,
+  PrimaryServer,
+  StandbyServer,
+} from "./view.ts";
 
 /** Epoch 2 of node 2 is open, and node 1 or 3 looks what it has to do. */
 function followed(patch: Partial<ClusterState> = {}): ClusterState {

@@ -13,15 +13,22 @@ import {
   knownEnd,
   knownPosition,
   markDataUngranted,
+  planExclusion,
+  planLogins,
   planSlots,
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
-import { planExclusion, planLogins } from "./logins.ts";
 import { isShutDown } from "./plan_sealing.ts";
-import { isFenced } from "./self_fence.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+import type {
+  AgentStep,
+  LocalView,
+  PrimaryServer,
+  StandbyServer,
+} from "./view.ts";
+
+/** How many election timeouts a primary waits without a leader and without acknowledgements (R28). */
+const LONELY_TIMEOUTS = 3;
 
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
 export function planPrimary(
@@ -199,4 +206,18 @@ function planBarrier(
   }
   if (phase.kind !== "open" || !isChanging) return null;
   return { kind: "retire_rules", epoch, rule };
+}
+
+/**
+ * Whether a primary must close itself to clients. With k >= 1 an isolated primary cannot acknowledge commits, so it
+ * waits longer: a mere election must not cost writes (R28). In mode `off` safety depends on time alone, so it closes
+ * one election timeout after its last contact (R30).
+ */
+export function isFenced(state: ClusterState, view: LocalView): boolean {
+  const { lonelyMs, unacknowledgedMs, electionTimeoutMs } = view;
+  if (state.mode === "off") return lonelyMs >= electionTimeoutMs;
+  const rule = newestRule(state);
+  if (!rule || rule.required === 0) return false;
+  const limitMs = LONELY_TIMEOUTS * electionTimeoutMs;
+  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;
 }

@@ -1,27 +1,28 @@
 import { assert, assertEquals } from "@std/assert";
 import {
+  applyAccepted,
+  copy,
+  grantedState,
+  member,
+  membersById,
+  openState,
+  rule,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   nextStepKind,
   runPlan,
   STOPPED,
 } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
-  applyAccepted,
-  copy,
   cutStandby,
-  grantedState,
   loginsOf,
-  member,
-  membersById,
-  openState,
   primaryServer,
   primaryTestView,
-  rule,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { plan } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView } from "./view.ts";
+import type { AgentStep, LocalView } from "./view.ts";
 
 Deno.test("a reign that stopped waits for a new grant, paused or not (R24, R33)", () => {
   const at = (server: LocalView["server"], paused = false): AgentStep["kind"] =>

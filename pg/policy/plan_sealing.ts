@@ -17,8 +17,7 @@ import {
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, StandbyServer } from "./view.ts";
+import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
 type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
 

@@ -1,27 +1,28 @@
 import { assert, assertEquals } from "@std/assert";
 import {
+  applyAccepted,
+  copy,
+  grantAt,
+  rule,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   EMPTY,
   nextStepKind,
   STOPPED,
   UNUSABLE,
 } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
-  applyAccepted,
-  copy,
   cutStandby,
-  grantAt,
   primaryServer,
   primaryTestView,
-  rule,
-  sealingState,
   standby,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, StandbyServer } from "./view.ts";
+import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
 function planned(target: number | null = 2): ClusterState {
   return sealingState({

@@ -1,11 +1,11 @@
 import { assertEquals } from "@std/assert";
-import { nextStepKind, STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   applyRefused,
   openState,
-  testView,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { nextStepKind, STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
+import { testView } from "../../tests/kits/pg/policy/policy_kit.ts";
 
 const ON = { type: "maintenance", id: 2, maintenance: true } as const;
 const STATE = applyAccepted(openState(), { ...ON, stopped: true });

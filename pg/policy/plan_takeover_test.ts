@@ -1,25 +1,26 @@
 import { assertEquals } from "@std/assert";
 import {
+  applyAccepted,
+  copy,
+  grantCommand,
+  grantedState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   committed,
   effectOf,
   nextStepKind,
   runPlan,
 } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
-  applyAccepted,
-  copy,
   cutStandby,
-  grantCommand,
-  grantedState,
   primaryTestView,
-  sealingState,
   standby,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { plan } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView } from "./view.ts";
+import type { AgentStep, LocalView } from "./view.ts";
 
 Deno.test("a standby seals, wins, and has its is closed and replayed before it promotes (R12, R19, R20)", () => {
   const before = testView(2, {

@@ -1,6 +1,14 @@
 import { assertEquals } from "@std/assert";
 import { foundCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
+  applyAccepted,
+  grantedState,
+  member,
+  membersById,
+  openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
   EMPTY,
   nextStepKind,
   runPlan,
@@ -8,15 +16,9 @@ import {
   UNUSABLE,
 } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
-  applyAccepted,
   cutStandby,
-  grantedState,
   loginsOf,
-  member,
-  membersById,
-  openState,
   primaryServer,
-  sealingState,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
@@ -26,8 +28,7 @@ import {
   EMPTY_STATE,
 } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView } from "./view.ts";
+import type { AgentStep, LocalView } from "./view.ts";
 
 function founding(founder: number, attempt = 1): ClusterState {
   const phase: ClusterPhase = { kind: "founding", founder, attempt };

@@ -1,5 +1,4 @@
 import { assertEquals } from "@std/assert";
-import { STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -8,8 +7,9 @@ import {
   grantedState,
   openState,
   sealingState,
-  testView,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
+import { testView } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { copyOf, type UpgradedCommand } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 

@@ -3,8 +3,20 @@ import {
   currentPrimary,
   type MemberId,
 } from "../cluster/mod.ts";
-import type { AgentReport, Observations, RouterReport } from "./report.ts";
-import { lackedSlots, SLOT_WAIT_MS } from "./slot_readiness.ts";
+import type {
+  AgentReport,
+  Observations,
+  PolicyFinding,
+  PolicyInput,
+  RouterReport,
+} from "./report.ts";
+
+/** A target may lack this much WAL when a switchover begins. */
+const TARGET_LAG_BYTES = 64 << 10;
+/** Under heavy writing a target may never come that close. After this time it only has to stream. */
+const TARGET_PATIENCE_MS = 3000;
+/** How long a switchover waits for copies of slots. PostgreSQL's worker pauses for ten seconds after an error. */
+export const SLOT_WAIT_MS = 20_000;
 
 /** A switchover or restart, before which the routers hold the sessions that it would end (R36). */
 export interface PlannedStop {
@@ -12,11 +24,6 @@ export interface PlannedStop {
   /** The members whose PostgreSQL may be stopped or promoted. */
   readonly members: readonly MemberId[];
 }
-
-/** A target may lack this much WAL when a switchover begins. */
-const TARGET_LAG_BYTES = 64 << 10;
-/** Under heavy writing a target may never come that close. After this time it only has to stream. */
-export const TARGET_PATIENCE_MS = 3000;
 
 /** Returns the stop that the replicated state or a standby's agent announces; null for none. */
 export function plannedStopOf(
@@ -148,4 +155,42 @@ export function areSessionsHeld(
     stop === id && stage === "held" ||
     preparedMs >= targetMs + patienceMs
   );
+}
+
+/** The primary's failover slots that a member could not serve. */
+function lackedSlots(
+  state: ClusterState,
+  observations: Observations,
+  id: MemberId,
+): string[] {
+  const slotsOf = (member: MemberId): readonly string[] =>
+    observations.get(member)?.report?.logicalSlots ?? [];
+  return slotsOf(currentPrimary(state)?.id ?? 0)
+    .filter((name) => !slotsOf(id).includes(name));
+}
+
+/** The live standbys that may become the primary. */
+function successors(
+  state: ClusterState,
+  { observations }: PolicyInput,
+): MemberId[] {
+  return [...state.members.values()]
+    .filter(({ id, tags, maintenance, leaving }) =>
+      id !== currentPrimary(state)?.id && !tags.nofailover && !maintenance &&
+      !leaving && observations.get(id)?.agent === "alive"
+    )
+    .map(({ id }) => id);
+}
+
+/** Names the slots that would be lost if a standby took over now. */
+export function findLackedSlots(
+  state: ClusterState,
+  input: PolicyInput,
+): PolicyFinding[] {
+  return successors(state, input).flatMap((member) => {
+    const names = lackedSlots(state, input.observations, member).join(", ");
+    const text =
+      `If node ${member} took over now, these logical slots would be lost: ${names}`;
+    return names === "" ? [] : [{ member, code: "lacks_slots", text }];
+  });
 }

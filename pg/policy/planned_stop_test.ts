@@ -1,8 +1,10 @@
 import { assertEquals } from "@std/assert";
 import {
-  alive,
   applyAccepted,
   openState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,

@@ -17,7 +17,7 @@ import { isEligible } from "./choose_winner.ts";
 import type { Observation, PolicyInput } from "./report.ts";
 
 /** The health of the current primary. */
-export type PrimaryAssessment =
+type PrimaryAssessment =
   | { readonly kind: "fine"; readonly why: string }
   /** Something is wrong, but a failover is premature or would not help. */
   | { readonly kind: "watch"; readonly why: string }

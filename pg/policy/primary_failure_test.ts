@@ -1,17 +1,19 @@
 import { assertEquals } from "@std/assert";
 import {
-  afterFailovers,
-  alive,
-  commandTypeOf,
   grantedState,
   member,
   membersById,
   openState,
+  rule,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  afterFailovers,
+  alive,
+  commandTypeOf,
   policyInput,
   primaryReport,
   report,
-  rule,
-  sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";

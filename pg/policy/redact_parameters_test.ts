@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { openState } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { redactParameterValues } from "./redact_parameters.ts";
+import { openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { redactParameterValues } from "./report_of.ts";
 
 Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
   const base = {

@@ -1,10 +1,10 @@
+import type { Lsn } from "../../base/mod.ts";
 import type {
   ClusterCommand,
   Copy,
   CopyIncarnation,
   Epoch,
   EpochEndReason,
-  Lsn,
   MemberId,
   Position,
   Timeline,

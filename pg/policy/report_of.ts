@@ -8,24 +8,22 @@ import {
   stallTimeoutMs,
 } from "../cluster/mod.ts";
 import {
+  acceptedFingerprints,
   hasData,
   isUngrantedTimeline,
   knownPosition,
   localEpoch,
 } from "./local_copy.ts";
-import { acceptedFingerprints } from "./logins.ts";
 import { plan } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
-import { redactParameterValues } from "./redact_parameters.ts";
 import type {
   AgentReport,
   FollowReport,
   InstanceState,
   PrimaryReport,
 } from "./report.ts";
-import type { AgentStep } from "./steps.ts";
-import type { LocalView, ServerView } from "./view.ts";
+import type { AgentStep, LocalView, ServerView } from "./view.ts";
 
 /** After this many failed takeover steps, another member is chosen. */
 const MAX_TAKEOVER_FAILURES = 3;
@@ -37,9 +35,11 @@ const TAKEOVER_STILL_MS = 15_000;
 
 /** How often the barrier may fail. The limit does not apply while too few standbys stream. */
 const MAX_OPENING_FAILURES = 30;
+/** Shorter values are numbers, units or booleans, or could match part of any word. */
+const MIN_SECRET_CHARS = 6;
 
 /** A report without its boot ID and sequence number. */
-export type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
+type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
 
 /** Builds the report on the local PostgreSQL for the other members (R10). */
 export function reportOf(
@@ -176,7 +176,7 @@ function replayOf({ server }: LocalView): number {
 }
 
 /** Why a primary cannot continue its epoch. */
-export interface PrimaryFailure {
+interface PrimaryFailure {
   readonly epoch: number;
   readonly reason: EpochEndReason;
   readonly detail: string;
@@ -307,4 +307,20 @@ function troubleOf(view: LocalView, step: AgentStep): string | null {
   return step.kind === "await_checkpoint"
     ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
     : null;
+}
+
+/**
+ * Redacts parameter values in a PostgreSQL message. PostgreSQL quotes a value that it rejects and the report reaches
+ * all members, but users with read access may see only parameter names.
+ */
+export function redactParameterValues(
+  { configs }: ClusterState,
+  text: string | null,
+): string | null {
+  if (text === null) return null;
+  const values = configs.flatMap(({ parameters }) => Object.values(parameters))
+    .filter((value) => value.length >= MIN_SECRET_CHARS)
+    // Longest first: one value may contain another.
+    .toSorted((one, other) => other.length - one.length);
+  return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
 }

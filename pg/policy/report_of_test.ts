@@ -3,23 +3,25 @@ import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   copy,
-  cutStandby,
   grantAt,
   grantCommand,
   grantedState,
   openState,
-  primaryServer,
-  primaryTestView,
   rule,
   sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  cutStandby,
+  primaryServer,
+  primaryTestView,
   standby,
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { isFenced } from "./plan_primary.ts";
 import { isSealed } from "./plan_sealing.ts";
 import type { AgentReport } from "./report.ts";
 import { primaryFailureOf, reportOf } from "./report_of.ts";
-import { isFenced } from "./self_fence.ts";
 import {
   type DurableState,
   EMPTY_DURABLE_STATE,

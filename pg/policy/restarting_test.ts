@@ -1,18 +1,20 @@
 import { assertEquals } from "@std/assert";
 import {
-  alive,
   member,
   membersById,
   openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
-  sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
-import { whyNotRestart } from "./restarting.ts";
+import { whyNotRestart } from "./service.ts";
 
 interface Case {
   readonly state?: ClusterState;

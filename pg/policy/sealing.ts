@@ -22,8 +22,11 @@ import {
   uncoveredRules,
 } from "../cluster/mod.ts";
 import {
+  awaitedEvidence,
   canCatchUp,
   chooseWinner,
+  type Damage,
+  findDamage,
   isReady,
   mayWin,
   mostAdvanced,
@@ -33,7 +36,6 @@ import {
   targetOf,
   toSealedAt,
 } from "./choose_winner.ts";
-import { awaitedEvidence, type Damage, findDamage } from "./damage.ts";
 import type {
   AgentReport,
   Decision,

@@ -1,17 +1,19 @@
 import { assert, assertEquals } from "@std/assert";
 import {
-  alive,
   applyAccepted,
   copy,
   grantAt,
   member,
   membersById,
+  rule,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
-  rule,
   sealedReport,
-  sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import {

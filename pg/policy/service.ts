@@ -1,12 +1,22 @@
 import {
   type ClusterState,
+  comparePositions,
+  copyOf,
   currentPrimary,
+  type DataMember,
+  formatPosition,
+  isSameCopy,
   type MemberId,
   newestGrant,
   newestRule,
   type SyncRule,
 } from "../cluster/mod.ts";
-import type { Observation, Observations } from "./report.ts";
+import type {
+  Observation,
+  Observations,
+  PolicyFinding,
+  PolicyInput,
+} from "./report.ts";
 
 /** Whether clients can write, and if not, why. */
 export type ServiceCode =
@@ -71,7 +81,7 @@ function stopped(
 }
 
 /** The number of voters in a Raft majority. */
-export function majorityOf({ voters }: GroupView): number {
+function majorityOf({ voters }: GroupView): number {
   return Math.floor(voters.length / 2) + 1;
 }
 
@@ -272,4 +282,201 @@ function spareNodes(
   const mayDegrade = mode === "quorum" && standbys.length === 1;
   const byCommits = mayDegrade ? streaming : streaming - required;
   return Math.max(0, Math.min(byMajority, byCoverage, byCommits));
+}
+
+/**
+ * Returns why no node should be restarted now. A rolling restart checks this before each node.
+ *
+ * @param state The replicated state.
+ * @param observations The agents' reports.
+ * @param group The Raft group.
+ * @param node The node to restart, whose own PostgreSQL may be in any state; null for any node.
+ * @returns The reason as text; null if a node may be restarted.
+ */
+export function whyNotRestart(
+  state: ClusterState,
+  observations: Observations,
+  group: GroupView,
+  node: MemberId | null,
+): string | null {
+  const members = [...state.members.values()];
+  if (!group.hasLeader || members.length > 0 && state.phase.kind !== "open") {
+    return describeService(state, observations, group).text;
+  }
+  return whyNoMajority(group, node) ?? whyNotSettled(state, observations, node);
+}
+
+/**
+ * Returns why no PostgreSQL should be stopped now: something is under way, or a member does not serve.
+ *
+ * @param state The replicated state.
+ * @param observations The agents' reports.
+ * @param node A member whose PostgreSQL may be in any state; null for none.
+ */
+export function whyNotSettled(
+  state: ClusterState,
+  observations: Observations,
+  node: MemberId | null,
+): string | null {
+  const members = [...state.members.values()];
+  return [
+    whyUnderWay(state),
+    ...members.map(whyBusy),
+    ...members.filter(({ id }) => id !== node).map((one) =>
+      whyNotServing(one, observations)
+    ),
+  ].find((why) => why !== null) ?? null;
+}
+
+function whyNoMajority(
+  group: GroupView,
+  node: MemberId | null,
+): string | null {
+  const { voters } = group;
+  const reached = voters.filter(({ isReached }) => isReached);
+  const left = node === null
+    ? reached.length - 1
+    : reached.filter(({ id }) => id !== node).length;
+  const needed = majorityOf(group);
+  if (left >= needed) return null;
+  const without = node === null ? "one more node" : `node ${node}`;
+  return `Without ${without} there would be ${left} of ${voters.length} voting nodes, and ${needed} are needed`;
+}
+
+function whyUnderWay({ phase, members }: ClusterState): string | null {
+  if (phase.kind !== "open" && members.size > 0) return "No primary is open";
+  return phase.kind === "open" && phase.handover !== null
+    ? "A switchover is under way"
+    : null;
+}
+
+function whyBusy({ id, order, leaving }: DataMember): string | null {
+  if (leaving) return `Node ${id} is being removed`;
+  return order !== null && order.outcome === null
+    ? `Node ${id} has not finished its ${order.kind}`
+    : null;
+}
+
+function whyNotServing(
+  { id, away }: DataMember,
+  observations: Observations,
+): string | null {
+  const seen = observations.get(id);
+  if (away) return `pgraft is stopped on node ${id}`;
+  if (seen?.agent !== "alive") return `pgraft on node ${id} does not answer`;
+  const { report } = seen;
+  if (report === null) return `Node ${id} has not reported yet`;
+  const { primary, state } = report;
+  if (primary !== null) {
+    return primary.open ? null : `Node ${id} is closed to clients`;
+  }
+  return state === "streaming"
+    ? null
+    : `PostgreSQL on node ${id} does not stream: it is ${state}`;
+}
+
+/** Answers for each member: is it the primary, and if not, why not? */
+export function explainMembers(
+  state: ClusterState,
+  input: PolicyInput,
+): PolicyFinding[] {
+  return [...state.members.values()].toSorted((a, b) => a.id - b.id)
+    .map((member) => explainMember(state, member, input));
+}
+
+function explainMember(
+  state: ClusterState,
+  member: DataMember,
+  input: PolicyInput,
+): PolicyFinding {
+  const { id } = member;
+  const seen = input.observations.get(id) ?? null;
+  const primary = currentPrimary(state);
+  if (isSameCopy(primary, copyOf(state, id))) {
+    return isOpen(state)
+      ? say(id, "primary", `Node ${id} is the primary`)
+      : say(id, "taking_over", `Node ${id} takes over and is not open yet`);
+  }
+  return explainIneligible(state, member, seen) ??
+    explainStandby(state, id, seen, input);
+}
+
+function isOpen({ phase }: ClusterState): boolean {
+  return phase.kind === "open";
+}
+
+/** Returns the reason why a member cannot be chosen in its current state; null if it can. */
+function explainIneligible(
+  state: ClusterState,
+  { id, tags, leaving, maintenance, stopped, incarnation }: DataMember,
+  seen: Observation | null,
+): PolicyFinding | null {
+  const name = `Node ${id}`;
+  if (seen === null || seen.agent !== "alive") {
+    const what = seen?.agent === "gone" ? "is gone" : "is silent";
+    return say(id, "agent_lost", `${name} can't: its agent ${what}`);
+  }
+  if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
+  if (stopped) {
+    return say(
+      id,
+      "maintenance",
+      `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`,
+    );
+  }
+  if (maintenance) {
+    return say(id, "maintenance", `${name} must not: it is in maintenance`);
+  }
+  if (tags.nofailover) {
+    return say(id, "nofailover", `${name} must not: it has the tag nofailover`);
+  }
+  const { report } = seen;
+  if (!report) return say(id, "no_report", `${name} has not reported yet`);
+  if (report.incarnation === null || report.position === null) {
+    const why = report.trouble ?? `it is ${report.state}`;
+    return say(id, "no_data", `${name} can't: it has no valid data (${why})`);
+  }
+  if (incarnation !== report.incarnation) {
+    return say(id, "not_entered", `${name} can't: its copy is not known yet`);
+  }
+  return state.phase.kind === "sealing" && report.sealed !== state.phase.epoch
+    ? say(id, "not_sealed", `${name} has not sealed yet: ${report.trouble}`)
+    : null;
+}
+
+function explainStandby(
+  state: ClusterState,
+  id: MemberId,
+  seen: Observation | null,
+  { observations }: PolicyInput,
+): PolicyFinding {
+  const position = seen?.report?.position;
+  if (!position) return say(id, "no_data", `Node ${id} has no valid data`);
+  const ahead = [...observations].find(([other, { report }]) =>
+    other !== id && report?.position &&
+    state.members.has(other) && comparePositions(report.position, position) > 0
+  );
+  const where = formatPosition(position);
+  const primary = currentPrimary(state);
+  const holds = newestRule(state)?.standbys.some((copy) => copy.id === id)
+    ? "it holds commits"
+    : "it does not hold commits";
+  if (primary) {
+    return say(
+      id,
+      "standby",
+      `Node ${id} stands by at ${where}, ${holds}: node ${primary.id} is the primary`,
+    );
+  }
+  return ahead
+    ? say(
+      id,
+      "behind",
+      `Node ${id} is at ${where}, and node ${ahead[0]} has more`,
+    )
+    : say(id, "candidate", `Node ${id} is at ${where}; nobody has more`);
+}
+
+function say(member: MemberId, code: string, text: string): PolicyFinding {
+  return { member, code, text };
 }

@@ -1,16 +1,18 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import {
-  alive,
   copy,
   grantedState,
   member,
   membersById,
   openState,
+  rule,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
-  rule,
-  sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";

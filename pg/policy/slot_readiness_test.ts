@@ -1,16 +1,18 @@
 import { assertEquals } from "@std/assert";
 import {
-  alive,
   openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  alive,
   policyInput,
   primaryReport,
   report,
   sealedReport,
-  sealingState,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
+import { SLOT_WAIT_MS } from "./planned_stop.ts";
 import type { Decision, Observation } from "./report.ts";
-import { SLOT_WAIT_MS } from "./slot_readiness.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
 function decideSwitchover(

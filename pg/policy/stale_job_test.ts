@@ -2,8 +2,8 @@ import { assertEquals } from "@std/assert";
 import {
   grantedState,
   sealingState,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
-import { isJobStale } from "./stale_job.ts";
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { isJobStale } from "./local_copy.ts";
 
 Deno.test("a copy that stands still is given up once another reigns, and no sooner", () => {
   const clone = { kind: "clone", epoch: 1 } as const;

@@ -3,4 +3,5 @@
  *
  * @module
  */
+export * from "./hba.ts";
 export * from "./messages.ts";

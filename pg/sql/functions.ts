@@ -1,8 +1,19 @@
-import { declareSqlFunction, defineSqlFunctions } from "./rows.ts";
-import type { SqlFunction } from "./types.ts";
+import {
+  declareSqlFunction,
+  defineSqlFunctions,
+  type SqlFunction,
+} from "./rows.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;
+/**
+ * The bridge's socket is named after a port, like PostgreSQL's sockets. The second port is used if PostgreSQL listens
+ * on the first.
+ */
+export const BRIDGE_PORTS = [7434, 7435] as const;
+
+/** The hint with which the bridge refuses a connection. It proves to the SQL caller that the call did not start. */
+export const NOT_ADMITTED_HINT = "Nothing happened: try again";
 
 const CLUSTER_STATUS =
   "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
@@ -528,4 +539,22 @@ function unsupportedFunction(
       instead: `Use ${instead}.`,
     },
   };
+}
+
+/**
+ * Returns the port in the name of the bridge's socket.
+ *
+ * @param port PostgreSQL's port.
+ *
+ * @example Usage
+ * ```ts
+ * import { bridgePort } from "./functions.ts";
+ *
+ * if (bridgePort(5432) !== 7434) throw new Error("It is the first");
+ * if (bridgePort(7434) !== 7435) throw new Error("It must not be PostgreSQL's own");
+ * ```
+ */
+export function bridgePort(port: number): number {
+  const [first, second] = BRIDGE_PORTS;
+  return port === first ? second : first;
 }

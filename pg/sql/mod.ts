@@ -4,13 +4,7 @@
  *
  * @module
  */
-export { SQL_FUNCTIONS } from "./functions.ts";
-export {
-  type ExtensionFile,
-  extensionFiles,
-  plainSql,
-  signatureOf,
-} from "./script.ts";
-export { BRIDGE_PORTS, bridgePort, NOT_ADMITTED_HINT } from "./sql_socket.ts";
-export * from "./types.ts";
-export { SQL_VIEWS } from "./views.ts";
+export * from "./functions.ts";
+export * from "./rows.ts";
+export * from "./script.ts";
+export * from "./views.ts";

@@ -1,17 +1,10 @@
-import type {
-  SqlAccess,
-  SqlField,
-  SqlFunction,
-  SqlReturns,
-  SqlTopic,
-  SqlType,
-} from "./types.ts";
-
 /** The default timeout of a call. It allows for a leader election. */
 const WAIT_MS = 10_000;
+/** The version that `CREATE EXTENSION pgraft` makes. */
+export const EXTENSION_VERSION = "2.0";
 
 /** The short definition of a SQL function. */
-export interface FunctionRow {
+interface FunctionRow {
   readonly name: string;
   /** `name type`, or `name type = default`, with commas. */
   readonly takes?: string;
@@ -114,4 +107,89 @@ export function declareSqlFunction(
     access: row.access ?? "monitor",
     doc: row.doc,
   };
+}
+
+/** PostgreSQL's types that functions take and return. */
+export type SqlType =
+  | "boolean"
+  | "integer"
+  | "bigint"
+  | "double precision"
+  | "text"
+  | "jsonb"
+  | "timestamptz";
+
+/** An argument or a result column. */
+export interface SqlField {
+  readonly name: string;
+  readonly type: SqlType;
+  /** The default as a SQL expression. An argument without one is required. */
+  readonly default?: string;
+}
+
+/** What a function returns. */
+type SqlReturns =
+  | { readonly kind: "value"; readonly type: SqlType }
+  | { readonly kind: "rows"; readonly columns: readonly SqlField[] }
+  /** PostgreSQL's `void`. */
+  | { readonly kind: "nothing" };
+
+/** The role that may call a function: `pgraft_monitor`, or only `pgraft_admin`. */
+type SqlAccess = "monitor" | "admin";
+
+/** The sections of the function reference. */
+export type SqlTopic =
+  | "Node and members"
+  | "State"
+  | "Log"
+  | "Key-value store"
+  | "Health and measurements"
+  | "PostgreSQL's failover"
+  | "Replicated SQL";
+
+/** One row of the table of functions. */
+export interface SqlFunction {
+  readonly name: string;
+  readonly topic: SqlTopic;
+  readonly arguments: readonly SqlField[];
+  readonly returns: SqlReturns;
+  /** How the audit log records a call. */
+  readonly audit: "control" | "data" | "none";
+  readonly access: SqlAccess;
+  /** The implementation. Functions that would bypass Raft only raise an error. */
+  readonly implementation: SqlImplementation;
+  /** One sentence for the reference, as Markdown. */
+  readonly doc: string;
+}
+
+/** How a SQL function is implemented. */
+type SqlImplementation =
+  | {
+    readonly kind: "call";
+    /** The bridge's operation. */
+    readonly operation: string;
+    /** The timeout of the call. */
+    readonly waitMs: number;
+    /** Whether the call changes state. If so, a lost response leaves its outcome unknown. */
+    readonly changes: boolean;
+  }
+  | {
+    readonly kind: "refuse";
+    /** The error message. */
+    readonly why: string;
+    /** The error's hint. */
+    readonly instead: string;
+  }
+  /** A custom PL/pgSQL body that runs with the caller's privileges. */
+  | { readonly kind: "body"; readonly body: string };
+
+/** One row of the table of views. */
+export interface SqlView {
+  readonly schema: "pgraft" | "public";
+  readonly name: string;
+  readonly columns: readonly SqlField[];
+  /** The bridge's operation that returns its rows. */
+  readonly operation: string;
+  readonly access: SqlAccess;
+  readonly doc: string;
 }

@@ -1,31 +1,33 @@
 import { quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
-import {
-  callSql,
-  dblinkSql,
-  OWNERSHIP_CHECK_SQL,
-  ROLES_SQL,
-  versionSql,
-} from "./base_sql.ts";
-import { executeSql } from "./execute_sql.ts";
-import { SQL_FUNCTIONS } from "./functions.ts";
+import { BRIDGE_PORTS, NOT_ADMITTED_HINT, SQL_FUNCTIONS } from "./functions.ts";
 import {
   EXTENSION_VERSION,
   type SqlField,
   type SqlFunction,
   type SqlView,
-} from "./types.ts";
+} from "./rows.ts";
 import { SQL_VIEWS } from "./views.ts";
 
+const PINNED = "SET search_path = pg_catalog, pg_temp";
+/** The timeout of a view's call to the agent. */
+const VIEW_WAIT_MS = 10_000;
+const HEAD =
+  "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
+/** Matches libpq's error when nothing listens, and the bridge's hint when it refuses a connection. */
+const NOTHING_HAPPENED =
+  `Is the server running locally|HINT:  ${NOT_ADMITTED_HINT}`;
+
+/** The maximum length of a hex-encoded call that is sent in the startup packet. */
+const MAX_STARTUP_CALL_LENGTH = 60_000;
+
 /** A file of the extension. */
-export interface ExtensionFile {
+interface ExtensionFile {
   readonly name: string;
   readonly text: string;
 }
 
 /** An extension uses `CREATE`, so that it cannot take over existing objects. Plain SQL uses `CREATE OR REPLACE`. */
 type Create = "CREATE" | "CREATE OR REPLACE";
-
-const PINNED = "SET search_path = pg_catalog, pg_temp";
 
 function columnsOf(columns: readonly SqlField[]): string {
   return columns.map(({ name, type }) => `${quoteIdentifier(name)} ${type}`)
@@ -135,9 +137,6 @@ function functionSql(create: Create, row: SqlFunction): string {
   ].join("\n");
 }
 
-/** The timeout of a view's call to the agent. */
-const VIEW_WAIT_MS = 10_000;
-
 function viewSql(create: Create, view: SqlView): string {
   const { schema, name, columns, operation } = view;
   const from = `pgraft._view_${name}()`;
@@ -174,9 +173,6 @@ END $pgraft$;`,
   ];
 }
 
-const HEAD =
-  "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
-
 /** The control file and the script. */
 export function extensionFiles(): ExtensionFile[] {
   const control = [
@@ -208,4 +204,258 @@ export function plainSql(): string {
     OWNERSHIP_CHECK_SQL,
     "",
   ].join("\n\n");
+}
+
+/** The SQL that precedes the generated functions: the roles, and the call to the node's agent. */
+
+/** Creates missing roles. They belong to the server, not to the extension. */
+const ROLES_SQL = `DO $pgraft$
+BEGIN
+  IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_monitor') THEN
+    CREATE ROLE pgraft_monitor NOLOGIN;
+  END IF;
+  IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_admin') THEN
+    CREATE ROLE pgraft_admin NOLOGIN;
+  END IF;
+  IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_executor') THEN
+    CREATE ROLE pgraft_executor NOLOGIN;
+  END IF;
+  GRANT pgraft_monitor TO pgraft_admin;
+END
+$pgraft$;`;
+
+/**
+ * Refuses to install if a non-superuser owns a pgraft object or can create one. That user could later replace the
+ * object with code that runs with the caller's privileges.
+ */
+const OWNERSHIP_CHECK_SQL = `DO $pgraft$
+DECLARE
+  found record;
+BEGIN
+  SELECT t.what, coalesce(r.rolname, 'PUBLIC') AS who INTO found
+    FROM (
+      SELECT 'The schema pgraft' AS what, n.nspowner AS owner
+        FROM pg_catalog.pg_namespace AS n WHERE n.nspname = 'pgraft'
+      UNION ALL
+      SELECT 'The right to create in the schema pgraft', a.grantee
+        FROM pg_catalog.pg_namespace AS n, pg_catalog.aclexplode(n.nspacl) AS a
+        WHERE n.nspname = 'pgraft' AND a.privilege_type = 'CREATE'
+      UNION ALL
+      SELECT pg_catalog.format('The function %s', p.oid::pg_catalog.regprocedure), p.proowner
+        FROM pg_catalog.pg_proc AS p JOIN pg_catalog.pg_namespace AS n ON n.oid = p.pronamespace
+        WHERE n.nspname = 'pgraft' OR (n.nspname = 'public' AND p.proname LIKE 'pgraft\\_%')
+      UNION ALL
+      SELECT pg_catalog.format('The relation %s', c.oid::pg_catalog.regclass), c.relowner
+        FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
+        WHERE n.nspname = 'pgraft' OR (n.nspname = 'public' AND c.relname LIKE 'pgraft\\_%')
+    ) AS t LEFT JOIN pg_catalog.pg_roles AS r ON r.oid = t.owner
+    WHERE r.rolsuper IS NOT TRUE LIMIT 1;
+  IF found.what IS NOT NULL THEN
+    RAISE EXCEPTION '% belongs to %, who is no superuser, so pgraft installs nothing beside it: drop, rename or revoke it, and install again',
+      found.what, found.who USING ERRCODE = 'insufficient_privilege';
+  END IF;
+END
+$pgraft$;`;
+
+/** The functions used from dblink's library: symbol, arguments and result type. */
+const DBLINK = [
+  ["dblink_connect", "text, text", "text"],
+  ["dblink_disconnect", "text", "text"],
+  ["dblink_send_query", "text, text", "integer"],
+  ["dblink_is_busy", "text", "integer"],
+  ["dblink_error_message", "text", "text"],
+  ["dblink_get_connections", "", "text[]"],
+  [
+    "dblink_get_notify",
+    "text, OUT channel text, OUT pid integer, OUT payload text",
+    "SETOF record",
+  ],
+  ["dblink_get_result", "text", "SETOF record"],
+] as const;
+
+/** Declares the dblink functions as private functions. If the library is missing, the error names its package. */
+function dblinkSql(create: string): string {
+  const statements = DBLINK.map(([name, takes, returns]) =>
+    `  ${create} FUNCTION pgraft._${name}(${takes}) RETURNS ${returns}
+    AS '$libdir/dblink', '${name}' LANGUAGE c VOLATILE;`
+  );
+  return `DO $pgraft$
+BEGIN
+${statements.join("\n")}
+EXCEPTION WHEN undefined_file THEN
+  RAISE EXCEPTION 'pgraft needs the library dblink, which this server does not have: install PostgreSQL''s contrib modules'
+    USING ERRCODE = 'undefined_file',
+      HINT = 'The package is called postgresql-contrib, or postgresql<version>-contrib.';
+END
+$pgraft$;`;
+}
+
+/** Defines a function that returns the installed version. It also works for a plain SQL installation. */
+function versionSql(create: string, version: string): string {
+  return `${create} FUNCTION pgraft._schema_version() RETURNS text
+LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
+}
+
+/**
+ * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot
+ * change the target: the address comes from settings that are fixed on the server's command line.
+ *
+ * A short call is sent in libpq's `options`. The agent completes the startup when it has the result, and sends the
+ * result as a notification. So the call takes one round trip and needs no polling: `pg_sleep` takes at least 2 ms,
+ * and busy polling takes a CPU from the agents. For a slow call the agent completes the startup first, and the
+ * function requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
+ *
+ * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the
+ * bridge refused the connection. Both cases are recognized by their unique error texts.
+ */
+function callSql(create: string): string {
+  const [port, other] = BRIDGE_PORTS;
+  return `${create} FUNCTION pgraft._call(operation text, arguments json, wait_ms integer, changes boolean)
+RETURNS json LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
+DECLARE
+  line CONSTANT text := 'pgraft bridge';
+  deadline CONSTANT timestamptz := clock_timestamp() + wait_ms * interval '1 ms';
+  call CONSTANT text := encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
+  is_short CONSTANT boolean := length(call) <= ${MAX_STARTUP_CALL_LENGTH};
+  place text;
+  is_in boolean := false;
+  may_have_begun boolean := false;
+  looks integer := 0;
+  answer text;
+  why text;
+BEGIN
+  IF current_setting('hba_file') <> current_setting('data_directory') || '/pgraft_hba.conf' THEN
+    RAISE EXCEPTION 'This server was not started by pgraft: there is no agent that answers for it'
+      USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Let pgraft serve start it.';
+  END IF;
+  place := format('host=%s port=%s user=pgraft dbname=pgraft connect_timeout=2',
+    '''' || regexp_replace(btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "'),
+      '([\\\\''])', '\\\\\\1', 'g') || '''',
+    CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END);
+  IF is_short THEN
+    may_have_begun := changes;
+    PERFORM pgraft._dblink_connect(line, place || ' options=' || call);
+    SELECT n.payload INTO answer FROM pgraft._dblink_get_notify(line) AS n;
+  ELSE
+    PERFORM pgraft._dblink_connect(line, place);
+  END IF;
+  is_in := true;
+  IF answer IS NULL THEN
+    PERFORM pgraft._dblink_send_query(line, CASE WHEN is_short THEN 'ANSWER' ELSE 'CALL ' || call END);
+    WHILE pgraft._dblink_is_busy(line) = 1 LOOP
+      looks := looks + 1;
+      CONTINUE WHEN looks < 100;
+      IF pgraft._dblink_error_message(line) <> 'OK' OR clock_timestamp() > deadline THEN
+        RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
+          USING ERRCODE = CASE WHEN changes THEN '40003' ELSE '08006' END,
+            HINT = CASE WHEN changes THEN 'It may have happened, or may happen yet: look before you repeat it.'
+              ELSE 'Look at the agent''s log.' END;
+      END IF;
+      PERFORM pg_sleep(CASE WHEN looks < 200 THEN 0.001 ELSE 0.01 END);
+    END LOOP;
+    SELECT t.answer INTO answer FROM pgraft._dblink_get_result(line) AS t(answer text);
+  END IF;
+  PERFORM pgraft._dblink_disconnect(line);
+  RETURN answer::json;
+EXCEPTION WHEN query_canceled OR OTHERS THEN
+  GET STACKED DIAGNOSTICS why = PG_EXCEPTION_DETAIL;
+  IF line = ANY (pgraft._dblink_get_connections()) THEN
+    PERFORM pgraft._dblink_disconnect(line);
+  END IF;
+  IF is_in OR sqlstate <> '08001' THEN
+    RAISE;
+  ELSIF may_have_begun AND why !~ '${NOTHING_HAPPENED}' THEN
+    RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
+      USING ERRCODE = '40003', DETAIL = why,
+        HINT = 'It may have happened, or may happen yet: look before you repeat it.';
+  END IF;
+  RAISE EXCEPTION 'The pgraft agent of this node does not answer'
+    USING ERRCODE = '08001', DETAIL = why,
+      HINT = 'Is pgraft serve running on this machine? Look at its log.';
+END
+$pgraft$;`;
+}
+
+/**
+ * Creates the objects of replicated SQL. A table records each operation, in the same transaction as its statements.
+ * None of them holds a secret: `pg_read_all_data` and logical replication can read every table.
+ *
+ * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a
+ * cursor's privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner
+ * opens a cursor over a private function, and the caller fetches from it.
+ *
+ * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
+ * because its row is useless on another server, and a publication of all tables would forbid deleting the row.
+ */
+function executeSql(create: string): string {
+  return `CREATE TABLE IF NOT EXISTS pgraft.applied_entries (
+  raft_index bigint NOT NULL,
+  raft_term bigint NOT NULL,
+  entry_type integer NOT NULL,
+  applied_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+  system_id text NOT NULL,
+  PRIMARY KEY (raft_index, system_id)
+);
+COMMENT ON TABLE pgraft.applied_entries IS 'Operations of replicated SQL that were run here, each in its own transaction';
+GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;
+
+${create} FUNCTION pgraft._submit(caller text, sql text, kind text, waits boolean)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
+DECLARE
+  number bigint;
+  outcome json;
+BEGIN
+  number := (pgraft._call('pgraft_execute', json_build_array(sql, kind, current_database(), caller), 15000, true) ->> 'value')::bigint;
+  IF NOT waits THEN
+    RETURN number;
+  END IF;
+  outcome := pgraft._call('pgraft_execute_wait', json_build_array(number), 60000, true) -> 'rows' -> 0;
+  IF outcome ->> 'state' = 'failed' THEN
+    RAISE EXCEPTION 'Operation % failed: %', number, outcome ->> 'error' USING ERRCODE = outcome ->> 'sqlstate';
+  ELSIF outcome ->> 'state' = 'waiting' THEN
+    RAISE EXCEPTION 'Operation % waits for the primary to run it', number
+      USING ERRCODE = '40003', HINT = format('Look at pgraft_execute_result(%s); do not repeat it.', number);
+  END IF;
+  RETURN number;
+END
+$pgraft$;
+
+${create} FUNCTION pgraft._open_submission(sql text, kind text, waits boolean)
+RETURNS refcursor LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
+DECLARE
+  submission refcursor;
+BEGIN
+  OPEN submission NO SCROLL FOR SELECT pgraft._submit(current_user::text, _open_submission.sql,
+    _open_submission.kind, _open_submission.waits);
+  RETURN submission;
+END
+$pgraft$;
+GRANT EXECUTE ON FUNCTION pgraft._open_submission(text, text, boolean) TO pgraft_admin;
+
+CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (raft_index bigint NOT NULL, token_digest bytea NOT NULL);
+
+${create} FUNCTION pgraft._operation_token(raft_index bigint) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
+DECLARE
+  token CONSTANT text := concat(gen_random_uuid(), gen_random_uuid());
+BEGIN
+  DELETE FROM pgraft._operation;
+  INSERT INTO pgraft._operation VALUES (raft_index, sha256(convert_to(token, 'UTF8')));
+  RETURN token;
+END
+$pgraft$;
+
+${create} FUNCTION pgraft._mark_applied(raft_index bigint, raft_term bigint, entry_type integer, token text)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
+BEGIN
+  IF NOT EXISTS (SELECT FROM pgraft._operation AS o WHERE o.raft_index = _mark_applied.raft_index
+    AND o.token_digest = sha256(convert_to(_mark_applied.token, 'UTF8'))) THEN
+    RAISE EXCEPTION 'Only the agent marks operations' USING ERRCODE = 'insufficient_privilege';
+  END IF;
+  INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
+    (SELECT system_identifier::text FROM pg_control_system()));
+END
+$pgraft$;
+GRANT USAGE ON SCHEMA pgraft TO pgraft_executor;
+GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;`;
 }

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { SQL_FUNCTIONS } from "./functions.ts";
+import { EXTENSION_VERSION } from "./rows.ts";
 import { extensionFiles, plainSql, signatureOf } from "./script.ts";
-import { EXTENSION_VERSION } from "./types.ts";
 import { SQL_VIEWS } from "./views.ts";
 
 Deno.test("the control file names the version of the script", () => {

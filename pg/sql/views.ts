@@ -1,5 +1,4 @@
-import { parseSqlFields } from "./rows.ts";
-import type { SqlView } from "./types.ts";
+import { parseSqlFields, type SqlView } from "./rows.ts";
 
 interface ViewRow {
   readonly schema?: "public";

@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { testConfiguration } from "../../tests/kits/raft/core/cluster_kit.ts";
+import { testConfiguration } from "../../tests/kits/raft/core/fixtures.ts";
 import {
   changeConfiguration,
   compactConfigurations,

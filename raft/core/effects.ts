@@ -1,7 +1,7 @@
 import type { ChangeRefusal, ConfigurationChange } from "./configuration.ts";
-import type { CoreOptions } from "./limits.ts";
 import type { Message, Proposal, ProposalRefusal } from "./messages.ts";
 import type {
+  CoreOptions,
   Entry,
   HardState,
   Index,

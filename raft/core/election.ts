@@ -1,21 +1,15 @@
 import { nextRandom } from "../../base/mod.ts";
+import { isConfigurationCommitted } from "./commit.ts";
 import {
   configurationAt,
   latestConfiguration,
   memberOf,
   votersOf,
 } from "./configuration.ts";
-import { isConfigurationCommitted } from "./commit.ts";
-import { refuseVote } from "./held_votes.ts";
-import {
-  FAST_ELECTION_STEP_MS,
-  FAST_RETRY_MAX_MS,
-  FAST_RETRY_MIN_MS,
-  FAST_TRIES_BEFORE_BACKOFF,
-} from "./limits.ts";
 import { isUpToDate, lastIndex, lastTerm } from "./log.ts";
 import type { VoteRequest, VoteResponse } from "./messages.ts";
 import {
+  refuseVote,
   sendInTerm,
   sendReply,
   sendReplyWhenDurable,
@@ -35,10 +29,16 @@ import {
   localMember,
   resetElectionDeadline,
 } from "./state.ts";
-import type { MemberRole } from "./types.ts";
+import {
+  FAST_ELECTION_STEP_MS,
+  FAST_RETRY_MAX_MS,
+  FAST_RETRY_MIN_MS,
+  FAST_TRIES_BEFORE_BACKOFF,
+  type MemberRole,
+} from "./types.ts";
 
 /** Whether this node may become a candidate. */
-export function mayCampaign(core: Core): boolean {
+function mayCampaign(core: Core): boolean {
   const role = localMember(core)?.role ?? committedRole(core);
   return (role === "voter" || role === "witness") && core.removedAt === 0 &&
     core.receiving?.stage !== "installing" && !isDiskStalled(core);

@@ -1,7 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import {
   addNode,
-  configurationEntry,
   coreAt,
   coreNode,
   crash,
@@ -9,7 +8,6 @@ import {
   deliverOne,
   elapse,
   electNode,
-  emptyDisk,
   healCluster,
   isolate,
   persist,
@@ -17,11 +15,15 @@ import {
   startCores,
   stepCore,
   type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import {
+  configurationEntry,
+  emptyDisk,
   testConfiguration,
   type TestDisk,
   testDisk,
   testMessage,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/fixtures.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 
 type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;

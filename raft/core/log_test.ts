@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
-import { testEntry } from "../../tests/kits/raft/core/cluster_kit.ts";
+import { testEntry } from "../../tests/kits/raft/core/fixtures.ts";
 import {
   appendNew,
   appendToLog,

@@ -1,3 +1,4 @@
+import { isConfigurationCommitted, maybeCommit } from "./commit.ts";
 import {
   changeConfiguration,
   type ChangeRefusal,
@@ -7,7 +8,6 @@ import {
   memberOf,
   votersOf,
 } from "./configuration.ts";
-import { isConfigurationCommitted, maybeCommit } from "./commit.ts";
 import type { CoreInput } from "./effects.ts";
 import { appendAsLeader } from "./entries.ts";
 import { lastIndex } from "./log.ts";

@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
 import {
   addNode,
-  configurationEntry,
   coreAt,
   coreNode,
   crash,
@@ -15,10 +14,13 @@ import {
   startCores,
   stepCore,
   type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import {
+  configurationEntry,
   testConfiguration,
   type TestDisk,
   testDisk,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/fixtures.ts";
 import {
   configurationAt,
   type ConfigurationChange,

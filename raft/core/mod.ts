@@ -5,16 +5,13 @@
  * @module
  */
 export * from "./configuration.ts";
-export { drain } from "./drain.ts";
-export type * from "./effects.ts";
-export { type CoreOptions, DEFAULT_CORE_OPTIONS } from "./limits.ts";
+export * from "./effects.ts";
+export * from "./heartbeat.ts";
 export * from "./log.ts";
-export type * from "./messages.ts";
-export type { Inflight, Progress, ProgressState } from "./progress.ts";
-export { majority } from "./quorum.ts";
-export { configurationOf, createCore, localMember } from "./state.ts";
-export type * from "./state.ts";
-export { step } from "./step.ts";
-export { nextDeadlineMs } from "./timers.ts";
-export { isRecentlyActive } from "./transfer.ts";
-export type * from "./types.ts";
+export * from "./messages.ts";
+export * from "./progress.ts";
+export * from "./quorum.ts";
+export * from "./state.ts";
+export * from "./step.ts";
+export * from "./transfer.ts";
+export * from "./types.ts";

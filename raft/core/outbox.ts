@@ -1,6 +1,17 @@
 import { memberOf } from "./configuration.ts";
-import type { Message, MessageBody, MessageEnvelope } from "./messages.ts";
-import { configurationOf, type Core } from "./state.ts";
+import type { ReadRefusal } from "./effects.ts";
+import type {
+  Message,
+  MessageBody,
+  MessageEnvelope,
+  VoteRequest,
+} from "./messages.ts";
+import {
+  configurationOf,
+  type Core,
+  type LeaderState,
+  type PendingRead,
+} from "./state.ts";
 import type { Incarnation, NodeId, Term } from "./types.ts";
 
 /** Sends a message that need not wait for a disk write. */
@@ -86,4 +97,48 @@ function withEnvelope(
     toIncarnation,
     term,
   };
+}
+
+/** Refuses a local or a forwarded read. */
+export function refuseRead(
+  core: Core,
+  read: PendingRead,
+  reason: ReadRefusal,
+): void {
+  const { requestId, from } = read;
+  if (from === 0) {
+    core.outbox.reads.push({ kind: "refused", requestId, reason });
+    return;
+  }
+  send(core, from, { kind: "read_index_response", requestId, index: 0 });
+}
+
+/** Refuses every read that a leader had not confirmed. */
+export function refuseReads(
+  core: Core,
+  leader: LeaderState,
+  reason: ReadRefusal,
+): void {
+  for (const round of leader.readRounds) {
+    for (const read of round.reads) refuseRead(core, read, reason);
+  }
+  for (const read of leader.queuedReads) refuseRead(core, read, reason);
+  leader.readRounds.length = 0;
+  leader.queuedReads.length = 0;
+}
+
+/** Refuses a vote or pre-vote, in the node's own term. */
+export function refuseVote(core: Core, request: VoteRequest): void {
+  sendReply(core, request, core.term, {
+    kind: request.kind === "vote" ? "vote_response" : "pre_vote_response",
+    granted: false,
+    removedAt: 0,
+  });
+}
+
+/** Refuses the vote requests that were waiting for a probe of the leader. */
+export function refuseHeldVotes(core: Core): void {
+  if (core.heldVotes.size === 0) return;
+  for (const request of core.heldVotes.values()) refuseVote(core, request);
+  core.heldVotes.clear();
 }

@@ -12,13 +12,15 @@ import {
   restartCore,
   startCores,
   stepCore,
-  termsOf,
   type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import {
+  termsOf,
   testConfiguration,
   testDisk,
   testEntry,
   testMessage,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/fixtures.ts";
 import type { Message } from "./messages.ts";
 import type { Entry, Term } from "./types.ts";
 

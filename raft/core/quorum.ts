@@ -21,7 +21,7 @@ export function majorityValue(values: number[]): number {
 }
 
 /** The state of an election, given the votes so far. */
-export type VoteOutcome = "won" | "lost" | "pending";
+type VoteOutcome = "won" | "lost" | "pending";
 
 /**
  * Counts votes.

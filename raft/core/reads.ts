@@ -1,8 +1,7 @@
 import type { ReadIndexRequest, ReadIndexResponse } from "./messages.ts";
-import { send } from "./outbox.ts";
+import { refuseRead, send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
-import { refuseRead } from "./read_refusals.ts";
 import { noteWaitingMember } from "./replication.ts";
 import {
   configurationOf,

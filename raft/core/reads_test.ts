@@ -12,8 +12,8 @@ import {
   startCores,
   stepCore,
   type TestCluster,
-  testMessage,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
+import { testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
 function read(cluster: TestCluster, id: number, requestId: number): void {
   stepCore(cluster, id, { kind: "read", requestId });

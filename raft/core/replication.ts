@@ -1,12 +1,6 @@
 import { invariant } from "../../base/mod.ts";
 import { maybeCommit } from "./commit.ts";
-import {
-  APPEND_BATCH_BYTES,
-  APPEND_BATCH_DELAY_MS,
-  APPEND_BATCH_ENTRIES,
-  COMMIT_NOTIFY_DELAY_MS,
-  WAITING_MEMBER_RATIO,
-} from "./limits.ts";
+import { appendAsLeader } from "./entries.ts";
 import {
   conflictByTerm,
   entrySize,
@@ -15,7 +9,14 @@ import {
   sliceLog,
   termAt,
 } from "./log.ts";
-import type { AppendResponse } from "./messages.ts";
+import { maybePromote } from "./membership.ts";
+import type {
+  AppendResponse,
+  ForwardRefused,
+  ForwardRequest,
+  Proposal,
+  ProposalRefusal,
+} from "./messages.ts";
 import { send } from "./outbox.ts";
 import {
   addInflight,
@@ -25,11 +26,18 @@ import {
   recordAck,
   recordRejection,
 } from "./progress.ts";
+import { startSendingSnapshot } from "./snapshots.ts";
 import type { Core, LeaderState } from "./state.ts";
-import { maybePromote } from "./membership.ts";
-import { startSendingSnapshot } from "./snapshot_send.ts";
 import { continueTransfer } from "./transfer.ts";
-import type { Entry, NodeId } from "./types.ts";
+import {
+  APPEND_BATCH_BYTES,
+  APPEND_BATCH_DELAY_MS,
+  APPEND_BATCH_ENTRIES,
+  COMMIT_NOTIFY_DELAY_MS,
+  type Entry,
+  type NodeId,
+  WAITING_MEMBER_RATIO,
+} from "./types.ts";
 
 /** Sends every member its missing entries, as far as its in-flight window allows (paper §5.3). */
 export function replicate(core: Core, leader: LeaderState): void {
@@ -222,4 +230,90 @@ export function noteWaitingMember(core: Core, id: NodeId): void {
   if (!progress) return;
   progress.waitingUntilMs = core.nowMs +
     core.options.electionTimeoutMs * WAITING_MEMBER_RATIO;
+}
+
+/** Appends proposals on the leader, or forwards them to it. */
+export function onPropose(core: Core, proposals: readonly Proposal[]): void {
+  if (!core.leader) {
+    if (core.leaderId === 0) refuse(core, proposals, "not_leader");
+    else forward(core, proposals);
+    return;
+  }
+  for (const proposal of proposals) {
+    const reason = appendProposal(core, core.leader, proposal);
+    if (reason) refuse(core, [proposal], reason);
+  }
+}
+
+/** Appends proposals that another member forwarded, and reports the refused ones back. */
+export function onForward(core: Core, request: ForwardRequest): void {
+  noteWaitingMember(core, request.from);
+  const refused = new Map<ProposalRefusal, number[]>();
+  for (const proposal of request.proposals) {
+    const reason = core.leader
+      ? appendProposal(core, core.leader, proposal)
+      : "not_leader";
+    if (!reason) continue;
+    refused.set(reason, [...refused.get(reason) ?? [], proposal.id]);
+  }
+  const { leaderId } = core;
+  for (const [reason, ids] of refused) {
+    send(core, request.from, {
+      kind: "forward_refused",
+      ids,
+      reason,
+      leaderId,
+    });
+  }
+}
+
+/** Passes the leader's refusal on to the local proposer. */
+export function onForwardRefused(core: Core, message: ForwardRefused): void {
+  const { reason, leaderId } = message;
+  for (const id of message.ids) {
+    core.outbox.refused.push({ id, reason, leaderId, forwarded: true });
+  }
+}
+
+function appendProposal(
+  core: Core,
+  leader: LeaderState,
+  proposal: Proposal,
+): ProposalRefusal | null {
+  const { maxEntryBytes, maxUncommittedBytes } = core.options;
+  if (proposal.data.length > maxEntryBytes) return "too_large";
+  if (leader.transfer) return "transferring";
+  if (leader.uncommittedBytes >= maxUncommittedBytes) return "busy";
+  appendAsLeader(core, leader, proposal.kind, proposal.data);
+  return null;
+}
+
+function refuse(
+  core: Core,
+  proposals: readonly Proposal[],
+  reason: ProposalRefusal,
+): void {
+  for (const { id } of proposals) {
+    const { leaderId } = core;
+    core.outbox.refused.push({ id, reason, leaderId, forwarded: false });
+  }
+}
+
+/** Forwards proposals to the leader in messages of bounded size. */
+function forward(core: Core, proposals: readonly Proposal[]): void {
+  const { maxAppendBytes } = core.options;
+  let batch: Proposal[] = [];
+  let bytes = 0;
+  for (const proposal of proposals) {
+    if (batch.length > 0 && bytes + proposal.data.length > maxAppendBytes) {
+      send(core, core.leaderId, { kind: "forward", proposals: batch });
+      batch = [];
+      bytes = 0;
+    }
+    batch.push(proposal);
+    bytes += proposal.data.length;
+  }
+  if (batch.length > 0) {
+    send(core, core.leaderId, { kind: "forward", proposals: batch });
+  }
 }

@@ -13,20 +13,21 @@ import {
   proposeAt,
   startCores,
   stepCore,
-  termsOf,
   type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import {
+  termsOf,
   testConfiguration,
   type TestDisk,
   testDisk,
   testEntry,
   testMessage,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/fixtures.ts";
 import { latestConfiguration } from "./configuration.ts";
-import { COMMIT_NOTIFY_DELAY_MS } from "./limits.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
-import { nextDeadlineMs } from "./timers.ts";
-import type { Entry, Term } from "./types.ts";
+import { nextDeadlineMs } from "./step.ts";
+import { COMMIT_NOTIFY_DELAY_MS, type Entry, type Term } from "./types.ts";
 
 const FOUNDING = testConfiguration("1 2 3");
 

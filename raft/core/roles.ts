@@ -1,9 +1,8 @@
 import { invariant } from "../../base/mod.ts";
 import { appendAsLeader, recountUncommitted } from "./entries.ts";
-import { refuseHeldVotes } from "./held_votes.ts";
 import { lastIndex } from "./log.ts";
+import { refuseHeldVotes, refuseReads } from "./outbox.ts";
 import { createProgress, type Progress } from "./progress.ts";
-import { refuseReads } from "./read_refusals.ts";
 import {
   configurationOf,
   type Core,

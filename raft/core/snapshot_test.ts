@@ -17,11 +17,13 @@ import {
   startCores,
   stepCore,
   type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import {
   testConfiguration,
   testDisk,
   testEntry,
   testMessage,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+} from "../../tests/kits/raft/core/fixtures.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 

@@ -1,5 +1,4 @@
-import type { RandomState } from "../../base/mod.ts";
-import { invariant, nextRandom } from "../../base/mod.ts";
+import { invariant, nextRandom, type RandomState } from "../../base/mod.ts";
 import {
   configurationAt,
   type ConfigurationHistory,
@@ -16,26 +15,24 @@ import type {
   SnapshotCommand,
   TransferOutcome,
 } from "./effects.ts";
-import {
-  assertCoreOptions,
-  type CoreOptions,
-  ELECTION_SPREAD_RATIO,
-  WITNESS_DELAY_RATIO,
-} from "./limits.ts";
 import { createLog, lastIndex, type Log } from "./log.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 import type { Progress } from "./progress.ts";
-import type {
-  Configuration,
-  Entry,
-  HardState,
-  Incarnation,
-  Index,
-  Member,
-  NodeId,
-  Role,
-  SnapshotMeta,
-  Term,
+import {
+  assertCoreOptions,
+  type Configuration,
+  type CoreOptions,
+  ELECTION_SPREAD_RATIO,
+  type Entry,
+  type HardState,
+  type Incarnation,
+  type Index,
+  type Member,
+  type NodeId,
+  type Role,
+  type SnapshotMeta,
+  type Term,
+  WITNESS_DELAY_RATIO,
 } from "./types.ts";
 
 /** A read that waits for confirmation; `from` is 0 for a local read. */

@@ -1,10 +1,10 @@
-import { invariant } from "../../base/mod.ts";
+import { invariant, nextRandom } from "../../base/mod.ts";
 import { onAppend, onHeartbeat, onLeaderContact } from "./append.ts";
 import { maybeCommit } from "./commit.ts";
-import { onSnapshotTaken } from "./compaction.ts";
-import { latestConfiguration, memberOf } from "./configuration.ts";
+import { latestConfiguration, memberOf, votersOf } from "./configuration.ts";
 import type { CoreInput } from "./effects.ts";
 import {
+  grantHeldVotes,
   onOwnVoteDurable,
   onVoteRequest,
   onVoteResponse,
@@ -12,26 +12,48 @@ import {
   startElection,
   startTransferElection,
 } from "./election.ts";
-import { onForward, onForwardRefused, onPropose } from "./forward.ts";
-import { onHeartbeatResponse } from "./heartbeat.ts";
-import { onMembershipChange } from "./membership.ts";
+import { broadcastHeartbeat, onHeartbeatResponse } from "./heartbeat.ts";
+import { hasCaughtUp, onMembershipChange } from "./membership.ts";
 import type { Message } from "./messages.ts";
-import { send, sendReply } from "./outbox.ts";
-import { onPeerGone, onPeerPresent } from "./peer_liveness.ts";
-import { onRead, onReadIndex, onReadIndexResponse } from "./reads.ts";
-import { onAppendResponse } from "./replication.ts";
+import { refuseHeldVotes, send, sendReply } from "./outbox.ts";
+import { becomeProbe } from "./progress.ts";
+import { majorityValue } from "./quorum.ts";
+import { onRead, onReadIndex, onReadIndexResponse, perVoter } from "./reads.ts";
+import {
+  onAppendResponse,
+  onForward,
+  onForwardRefused,
+  onPropose,
+} from "./replication.ts";
 import { becomeFollower } from "./roles.ts";
-import { setCoreOptions } from "./set_options.ts";
 import {
   onChunkFailed,
+  onChunkRead,
   onChunkWritten,
   onSnapshotChunk,
   onSnapshotInstalled,
-} from "./snapshot_receive.ts";
-import { onChunkRead, onSnapshotResponse } from "./snapshot_send.ts";
-import type { Core } from "./state.ts";
-import { onTime } from "./timers.ts";
-import { startTransfer } from "./transfer.ts";
+  onSnapshotResponse,
+  onSnapshotTaken,
+} from "./snapshots.ts";
+import {
+  configurationOf,
+  type Core,
+  endFastElections,
+  isDiskStalled,
+  type LeaderState,
+  resetElectionDeadline,
+} from "./state.ts";
+import {
+  expireTransfer,
+  startTransfer,
+  transferToBestSuccessor,
+} from "./transfer.ts";
+import {
+  assertCoreOptions,
+  type CoreOptions,
+  type NodeId,
+  WITNESS_YIELD_INTERVAL_RATIO,
+} from "./types.ts";
 
 /**
  * Processes one input. This is the core's only entry point. Effects accumulate until `drain` returns them.
@@ -203,4 +225,126 @@ function onPersisted(core: Core, seq: number): void {
   }
   onOwnVoteDurable(core);
   maybeCommit(core);
+}
+
+/**
+ * Replaces the options. Shorter timeouts apply at once; promises made to the leader keep their old expiry.
+ */
+function setCoreOptions(core: Core, options: CoreOptions): void {
+  assertCoreOptions(options);
+  core.options = options;
+  const { leader } = core;
+  if (!leader) {
+    resetElectionDeadline(core);
+    return;
+  }
+  const dueMs = core.nowMs + options.heartbeatIntervalMs;
+  leader.heartbeatDueMs = Math.min(leader.heartbeatDueMs, dueMs);
+  leader.dueMs = Math.min(leader.dueMs, leader.heartbeatDueMs);
+}
+
+/** A peer's process is gone: its stream broke and a reconnect was refused. */
+function onPeerGone(core: Core, peer: NodeId): void {
+  core.gone.add(peer);
+  const progress = core.leader?.progress.get(peer);
+  if (progress) {
+    progress.gone = true;
+    if (progress.state.kind !== "snapshot") becomeProbe(progress);
+  }
+  if (core.role !== "follower" || core.leaderId !== peer) return;
+  scheduleFastElection(core);
+  grantHeldVotes(core);
+}
+
+/** A peer is reachable, or there is no evidence that its process is gone. */
+function onPeerPresent(core: Core, peer: NodeId): void {
+  const wasGone = core.gone.delete(peer);
+  const progress = core.leader?.progress.get(peer);
+  if (progress) progress.gone = false;
+  campaignWithMajority(core, peer);
+  if (core.role !== "follower" || core.leaderId !== peer) return;
+  refuseHeldVotes(core);
+  if (!wasGone || !core.fast) return;
+  endFastElections(core);
+  resetElectionDeadline(core);
+}
+
+/** After a restart of all nodes there is no leader to wait for. If there is one, the pre-vote fails and harms nothing. */
+function campaignWithMajority(core: Core, peer: NodeId): void {
+  if (core.arrived === null || core.leaderId !== 0) return;
+  const arrived = core.arrived.add(peer);
+  const voters = votersOf(configurationOf(core));
+  const here = voters.filter((id) => id === core.id || arrived.has(id));
+  if (2 * here.length <= voters.length) return;
+  core.arrived = null;
+  scheduleFastElection(core);
+}
+
+/** Handles expired timers. Runs before every input, so that a node that was paused does not act on stale state. */
+function onTime(core: Core): void {
+  if (core.leader) {
+    tickLeader(core, core.leader);
+    return;
+  }
+  if (core.nowMs >= core.electionDeadlineMs) startElection(core);
+}
+
+function tickLeader(core: Core, leader: LeaderState): void {
+  if (core.nowMs < leader.dueMs) return;
+  if (core.nowMs >= quorumLostAtMs(core, leader)) {
+    becomeFollower(core, core.term, 0);
+    return;
+  }
+  if (isDiskStalled(core)) {
+    transferToBestSuccessor(core, leader);
+    becomeFollower(core, core.term, 0);
+    return;
+  }
+  if (core.nowMs >= leader.heartbeatDueMs) {
+    leader.heartbeatDueMs = core.nowMs + core.options.heartbeatIntervalMs;
+    expireTransfer(core, leader);
+    broadcastHeartbeat(core, leader);
+    yieldAsWitness(core, leader);
+  }
+  // Responses can only postpone the loss of quorum, so this deadline is never too late.
+  leader.dueMs = Math.min(leader.heartbeatDueMs, quorumLostAtMs(core, leader));
+}
+
+/** When the leader loses its quorum if no further response arrives (dissertation §6.2). */
+function quorumLostAtMs(core: Core, leader: LeaderState): number {
+  const heardAtMs = majorityValue(
+    perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs),
+  );
+  return heardAtMs + core.options.electionTimeoutMs;
+}
+
+/**
+ * A leading witness transfers leadership once a data member has caught up. Proposals are refused during a transfer,
+ * so a failed attempt is retried rarely, and with a random target.
+ */
+function yieldAsWitness(core: Core, leader: LeaderState): void {
+  if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
+  const configuration = configurationOf(core);
+  if (memberOf(configuration, core.id)?.role !== "witness") return;
+  const successors = configuration.members.filter((member) => {
+    const progress = leader.progress.get(member.id);
+    return member.role === "voter" && hasCaughtUp(core, progress);
+  });
+  const successor =
+    successors[Math.floor(nextRandom(core.random) * successors.length)];
+  if (!successor) return;
+  leader.yieldDueMs = core.nowMs +
+    core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
+  startTransfer(core, successor.id);
+}
+
+/** When the core needs its next tick. */
+export function nextDeadlineMs(core: Core): number {
+  const { leader } = core;
+  if (!leader) return core.electionDeadlineMs;
+  let deadlineMs = Math.min(leader.dueMs, leader.commitNotifyDueMs);
+  for (const { batchDueMs } of leader.progress.values()) {
+    deadlineMs = Math.min(deadlineMs, batchDueMs);
+  }
+  return deadlineMs;
 }

@@ -9,8 +9,8 @@ import {
   proposeAt,
   startCores,
   stepCore,
-  testMessage,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
+import { testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
 Deno.test("asking again for the same transfer does not put its end off", () => {
   const cluster = startCores("1 2 3");

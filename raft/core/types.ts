@@ -1,3 +1,30 @@
+import { invariant, MIN_HEARTBEATS } from "../../base/mod.ts";
+
+/** An election timeout is drawn from T to this many times T. */
+export const ELECTION_SPREAD_RATIO = 1.3;
+/** A witness waits this many times longer, so that a data member wins where one can. */
+export const WITNESS_DELAY_RATIO = 1.5;
+/** The interval between a witness's attempts to transfer leadership to a data member, in election timeouts. */
+export const WITNESS_YIELD_INTERVAL_RATIO = 10;
+/** How long a new commit index waits for an append to carry it. */
+export const COMMIT_NOTIFY_DELAY_MS = 2;
+/** While an append is unacknowledged, new entries are batched for up to this long. */
+export const APPEND_BATCH_DELAY_MS = 1;
+/** A batch of this many entries is sent without delay. */
+export const APPEND_BATCH_ENTRIES = 256;
+/** A batch of this size is sent without delay. */
+export const APPEND_BATCH_BYTES = 64 << 10;
+/** How long after its last request a member is notified of commits at once, in election timeouts. */
+export const WAITING_MEMBER_RATIO = 1;
+/** When the leader's process is gone, the survivors campaign this far apart. */
+export const FAST_ELECTION_STEP_MS = 20;
+/** The minimum random delay before a failed fast election is retried. */
+export const FAST_RETRY_MIN_MS = 10;
+/** The maximum random delay before a failed fast election is retried. */
+export const FAST_RETRY_MAX_MS = 50;
+/** After this many fast elections in a row the delay doubles each time, up to the election timeout. */
+export const FAST_TRIES_BEFORE_BACKOFF = 5;
+
 /** A member's number, 1 to 1000; 0 stands for "none". */
 export type NodeId = number;
 /** The identity of one data directory of a member; 0 stands for "unknown". */
@@ -62,3 +89,77 @@ export interface SnapshotMeta {
 
 /** The role that a node plays in its term. */
 export type Role = "follower" | "pre_candidate" | "candidate" | "leader";
+
+/** The limits and timeouts of a core. They bound every queue and every wait in it. */
+export interface CoreOptions {
+  /** The interval between two heartbeats. */
+  readonly heartbeatIntervalMs: number;
+  /** T: a follower waits T to 1.3 T for its leader; a leader without a quorum for T steps down. */
+  readonly electionTimeoutMs: number;
+  /** The largest payload of one entry. */
+  readonly maxEntryBytes: number;
+  /** The maximum size of one append, unless a single entry is larger. */
+  readonly maxAppendBytes: number;
+  /** The maximum number of entries in one append. */
+  readonly maxAppendEntries: number;
+  /** The maximum number of unacknowledged appends per follower. */
+  readonly maxInflightMessages: number;
+  /** The maximum size of unacknowledged entries per follower. */
+  readonly maxInflightBytes: number;
+  /** Beyond this many bytes not yet committed, proposals are refused as busy. */
+  readonly maxUncommittedBytes: number;
+  /** How many reads may wait for a leader's confirmation. */
+  readonly maxPendingReads: number;
+  /** A leader steps down when its oldest disk write has taken this long. */
+  readonly diskStallTimeoutMs: number;
+  /** A learner this close to the end of the log has caught up. */
+  readonly promotionLagEntries: number;
+  /** The size of one snapshot chunk. */
+  readonly snapshotChunkBytes: number;
+  /** A chunk is sent again if it is not acknowledged within this time. */
+  readonly snapshotRetryMs: number;
+  /** Entries kept before a snapshot's index, so that a slightly lagging follower needs no snapshot. */
+  readonly trailingEntries: number;
+  /** The maximum number of trailing entries while a member receives a snapshot. */
+  readonly maxTrailingEntries: number;
+}
+
+/** The default options. */
+export const DEFAULT_CORE_OPTIONS: CoreOptions = {
+  heartbeatIntervalMs: 100,
+  electionTimeoutMs: 1000,
+  maxEntryBytes: 1 << 20,
+  maxAppendBytes: 1 << 20,
+  maxAppendEntries: 4096,
+  maxInflightMessages: 64,
+  maxInflightBytes: 16 << 20,
+  maxUncommittedBytes: 64 << 20,
+  maxPendingReads: 16384,
+  diskStallTimeoutMs: 2000,
+  promotionLagEntries: 64,
+  snapshotChunkBytes: 256 << 10,
+  snapshotRetryMs: 1000,
+  trailingEntries: 10000,
+  maxTrailingEntries: 100000,
+};
+
+/**
+ * Asserts that the options are consistent.
+ *
+ * @param options The options to check.
+ */
+export function assertCoreOptions(options: CoreOptions): void {
+  invariant(
+    options.heartbeatIntervalMs > 0 &&
+      options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,
+    `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit ${MIN_HEARTBEATS} times into electionTimeoutMs ${options.electionTimeoutMs}`,
+  );
+  invariant(
+    options.maxEntryBytes <= options.maxUncommittedBytes,
+    "an entry of the largest size must fit into maxUncommittedBytes",
+  );
+  invariant(
+    options.trailingEntries <= options.maxTrailingEntries,
+    "trailingEntries must not exceed maxTrailingEntries",
+  );
+}

@@ -22,7 +22,7 @@ import {
   segmentOf,
   segmentOfName,
 } from "../../pg/instance/mod.ts";
-import { logger } from "../observe/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
 import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import {
   type BackupMember,

@@ -17,17 +17,17 @@ import {
   uploadWalObjects,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { logger } from "../observe/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
 import {
   holdWal,
   type WalBacklog,
   walFileOf,
   wholeSegmentOf,
 } from "./backlog.ts";
-import { generateBackupKey } from "./keys.ts";
 import {
   archivingMembers,
   type BackupMember,
+  generateBackupKey,
   queryWalEnd,
   readyTargetOf,
   type ServingCopy,

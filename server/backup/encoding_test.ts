@@ -2,10 +2,14 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { messageOf } from "../../base/mod.ts";
 import { type ObjectStore, readObject } from "../../pg/archive/mod.ts";
-import { randomObject } from "../../tests/kits/server/store/contract.ts";
-import { type ObjectEncoding, withEncoding } from "./encoding.ts";
-import { generateBackupKey } from "./keys.ts";
-import { type Protection, Sealer } from "./seal.ts";
+import { randomObject } from "../../tests/kits/server/store/mod.ts";
+import { generateBackupKey } from "./member.ts";
+import {
+  type ObjectEncoding,
+  type Protection,
+  Sealer,
+  withEncoding,
+} from "./seal.ts";
 
 const BLOCK = 512 * 1024;
 const KEY = generateBackupKey();

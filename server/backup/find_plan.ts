@@ -21,7 +21,7 @@ import {
 } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
-export interface FoundPlan {
+interface FoundPlan {
   readonly plan: RestorePlan;
   readonly notes: readonly string[];
 }

@@ -1,6 +1,8 @@
+import { basename, dirname, join } from "node:path";
 import {
   formatLsn,
   messageOf,
+  nullIfMissing,
   pollUntil,
   withTimeout,
 } from "../../base/mod.ts";
@@ -25,12 +27,12 @@ import {
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
+  type TemporaryServerSite,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
-import { logger } from "../observe/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
 import { type BackupMember, queryWalEnd, type ServingCopy } from "./member.ts";
-import { temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
@@ -40,6 +42,8 @@ const CONNECT_TIMEOUT_MS = 30_000;
 const REPLAY_WAIT_MS = 120_000;
 const ARCHIVE_WAIT_MS = 3_600_000;
 const LOG = logger("backup");
+/** The numbers of the sockets. Number 1 is that of a new database's first start. */
+const SOCKET_NUMBERS = { test: 2, preview: 3 };
 
 /** A job on the member that runs it. */
 interface Work {
@@ -307,5 +311,27 @@ export function createJobWorker(
         );
       }
     }
+  };
+}
+
+/** Where a node keeps a temporary copy: beside its data directory. */
+export async function temporarySiteOf(
+  { config, instance, binaries }: Pick<
+    BackupMember,
+    "config" | "instance" | "binaries"
+  >,
+  use: "test" | "preview",
+): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
+  const socketDir = await instance.socketDir();
+  const { dataDir, parameters } = config.postgresql;
+  const real = await nullIfMissing(Deno.realPath(dataDir)) ??
+    join(await Deno.realPath(dirname(dataDir)), basename(dataDir));
+  return {
+    binaries,
+    socketDir,
+    parameters,
+    port: SOCKET_NUMBERS[use],
+    purpose: "temporary",
+    dataDir: `${real}.pgraft-${use}`,
   };
 }

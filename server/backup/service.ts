@@ -6,22 +6,40 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
-import { NO_ARCHIVE } from "../../pg/archive/mod.ts";
-import { logger } from "../observe/mod.ts";
+import {
+  type ArchivedWal,
+  type ArchiveResult,
+  NO_ARCHIVE,
+  openArchivedWal,
+  planRestore,
+  timelineOfSegment,
+  trustedBackup,
+  type WalHistory,
+} from "../../pg/archive/mod.ts";
+import { restoreForStandby } from "../../pg/backup/mod.ts";
+import {
+  branchesOf,
+  type ClusterState,
+  continuesTimeline,
+  grantOf,
+} from "../../pg/cluster/mod.ts";
+import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
+import { downloadFromMember } from "../ha/ha.ts";
+import type { Node } from "../node.ts";
+import { logger } from "../platform/observe/logger.ts";
+import { createPartProposer } from "../platform/state/propose.ts";
 import { createCommandHandover } from "./archive_command.ts";
 import { createArchiver, manageArchive } from "./archiver.ts";
 import { createWalBacklog } from "./backlog.ts";
-import { createArchivedWalReader } from "./catch_up.ts";
-import { createArchiveClone } from "./clone.ts";
 import { createJobWorker } from "./jobs.ts";
-import { keepKeys } from "./keys.ts";
 import {
   type BackupMember,
+  keepKeys,
   type ServingCopy,
   watchServingCopy,
 } from "./member.ts";
 import { createArchiveCleaner, createBackupScheduler } from "./scheduler.ts";
-import { createTargetCheck } from "./target_check.ts";
+import { createTargetCheck, type TargetCheck } from "./target_check.ts";
 
 const INTERVAL_MS = 1000;
 /** A step fails a few times in each failover. */
@@ -29,6 +47,8 @@ const WARN_AFTER_FAILURES = 30;
 /** A step may wait for a checkpoint, which must not delay the node's stop. */
 const STOP_WAIT_MS = 5000;
 const LOG = logger("backup");
+/** How many segments one call reads, all at once. */
+const MAX_SEGMENTS = 4;
 
 /** Archiving and backups on one data member. It stops with its node. */
 export interface BackupService
@@ -61,7 +81,7 @@ async function repeat(
 }
 
 /** Starts the service. Each step has its own loop, and no failover waits for any of them. */
-export function startBackupService(member: BackupMember): BackupService {
+function startBackupService(member: BackupMember): BackupService {
   const servingCopy = watchServingCopy(member);
   const targets = createTargetCheck(member);
   const backlog = createWalBacklog(member);
@@ -114,4 +134,134 @@ export function startBackupService(member: BackupMember): BackupService {
         timeoutMs: STOP_WAIT_MS,
       }),
   };
+}
+
+/** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
+function historyOf(state: ClusterState, epoch: number): WalHistory {
+  const grants = [...branchesOf(state, epoch).keys()].toReversed()
+    .flatMap((one) => grantOf(state, one) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
+  return grants.map(({ timeline, startLsn }, at) => ({
+    timeline,
+    beginLsn: at === 0 ? 0 : startLsn,
+  }));
+}
+
+/** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
+function createArchivedWalReader(
+  { ha, state }: BackupMember,
+  targets: TargetCheck,
+): AgentPorts["readArchivedWal"] {
+  // Listing an archive is slow, so a listing is used for as long as it has what is asked for.
+  let listed: { readonly epoch: number; readonly wal: ArchivedWal } | null =
+    null;
+  return async (epoch, fromLsn, toLsn) => {
+    const { archive } = state();
+    if (archive === null) return [];
+    const { segmentBytes } = archive;
+    const first = segmentOf(fromLsn, segmentBytes);
+    const wanted = Array.from({ length: MAX_SEGMENTS }, (_, at) => first + at)
+      .filter((segment) => segment * segmentBytes < toLsn);
+    const foundIn = ({ stretches }: ArchivedWal): number[] => {
+      const { endLsn = 0 } =
+        stretches.findLast(({ startLsn }) =>
+          startLsn <= first * segmentBytes
+        ) ?? {};
+      return wanted.filter((segment) => (segment + 1) * segmentBytes <= endLsn);
+    };
+    if (listed?.epoch !== epoch || foundIn(listed.wal).length === 0) {
+      const store = (await targets.require(archive)).archive(archive.id);
+      const history = historyOf(ha.state(), epoch);
+      listed = {
+        epoch,
+        wal: await openArchivedWal(store, history, segmentBytes),
+      };
+    }
+    const { wal } = listed;
+    return await Promise.all(
+      foundIn(wal).map(async (segment) => ({
+        name: walSegmentName(
+          timelineOfSegment(wal.history, segment, segmentBytes),
+          segment,
+          segmentBytes,
+        ),
+        bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
+      })),
+    );
+  };
+}
+
+/** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
+function createArchiveClone(
+  { config, ha, state, binaries }: BackupMember,
+  targets: TargetCheck,
+): AgentPorts["copyFromArchive"] {
+  // If that copy is of no use, the next one comes from the primary.
+  let triedEpoch = 0;
+  return async (epoch, dataDir, signal) => {
+    const { archive } = state();
+    const backup = archive && trustedBackup(archive);
+    const grant = grantOf(ha.state(), epoch);
+    if (
+      !config.backup.useForClones || !backup ||
+      backup.timeline !== grant?.timeline || triedEpoch === epoch
+    ) return false;
+    if (
+      backup.startLsn <
+        (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
+    ) return false;
+    triedEpoch = epoch;
+    try {
+      const store = (await targets.require(archive)).archive(archive.id);
+      const { backups, history, segmentBytes } = archive;
+      // The catalog and the history are the replicated ones, not the target's.
+      const wal = await openArchivedWal(store, history, segmentBytes);
+      const plan = await planRestore(
+        { store, backups, wal, refused: [] },
+        { kind: "lsn", lsn: backup.endLsn },
+      );
+      if (plan?.backup !== backup) return false;
+      await restoreForStandby(plan, {
+        binaries,
+        dataDir,
+        signal,
+        purpose: "node",
+        onProgress: () => {},
+      });
+      LOG.info("The copy came from the archive", { backup: backup.id });
+      return true;
+    } catch (error) {
+      signal.throwIfAborted();
+      LOG.warning("The archive gave no copy, so a member does", {
+        why: messageOf(error),
+      });
+      return false;
+    }
+  };
+}
+
+/** Starts the backup service of a member; null on a witness. */
+export function startNodeBackups(node: Node): BackupService | null {
+  const { config, local, ha, raft, machine, relay, stopping: { signal } } =
+    node;
+  if (!local || !ha) return null;
+  return startBackupService({
+    ...{ ...local, config, ha, signal },
+    state: machine.archive,
+    onChange: raft.onChange,
+    isMember: () => node.stage === "running",
+    async propose(command): Promise<void> {
+      signal.throwIfAborted();
+      const data = new TextEncoder().encode(JSON.stringify(command));
+      const bytes = await createPartProposer(raft)({
+        part: "archive",
+        once: null,
+        data,
+      }, {});
+      const result: ArchiveResult = JSON.parse(new TextDecoder().decode(bytes));
+      if (result.kind === "refused") throw new Error(result.why);
+    },
+    download: (from, name) =>
+      downloadFromMember(raft, relay.http(), from, name, signal),
+  });
 }

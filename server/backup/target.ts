@@ -4,15 +4,13 @@ import {
   type ObjectStore,
   storeOfArchive,
 } from "../../pg/archive/mod.ts";
-import { type NodeConfig, readSecretFile } from "../config/mod.ts";
-import {
-  createDirectoryStore,
-  createProgramStore,
-  createS3Store,
-  parseS3Credentials,
-} from "../store/mod.ts";
-import { withEncoding } from "./encoding.ts";
-import { type Protection, Sealer } from "./seal.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readSecretFile } from "../platform/config/secret_file.ts";
+import { createDirectoryStore } from "./directory_target.ts";
+import { createProgramStore } from "./program_target.ts";
+import { parseS3Credentials } from "./s3_request.ts";
+import { createS3Store } from "./s3_target.ts";
+import { type Protection, Sealer, withEncoding } from "./seal.ts";
 
 const MARKER_KEY = "pgraft-target.json";
 const MARKER = v.pipe(

@@ -5,9 +5,14 @@ import {
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { logger } from "../observe/mod.ts";
-import { changesForLocalKeys, type LocalKeys, readLocalKeys } from "./keys.ts";
-import { archivingMembers, type BackupMember } from "./member.ts";
+import { logger } from "../platform/observe/logger.ts";
+import {
+  archivingMembers,
+  type BackupMember,
+  changesForLocalKeys,
+  type LocalKeys,
+  readLocalKeys,
+} from "./member.ts";
 import type { Protection } from "./seal.ts";
 import {
   accessTarget,

@@ -18,14 +18,13 @@ import {
   sampleBackup,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
+import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import {
   configFrom,
   MINIMAL_ARGS,
 } from "../../tests/kits/server/config/config_kit.ts";
-import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { findRestorePlan } from "./find_plan.ts";
-import { generateBackupKey } from "./keys.ts";
-import type { BackupMember } from "./member.ts";
+import { type BackupMember, generateBackupKey } from "./member.ts";
 import {
   accessTarget,
   ARCHIVES_FOLDER,

@@ -1,9 +1,4 @@
 // The files are imported as text, so that the binary and the bundle hold them.
-import template from "./browser/index.html" with { type: "text" };
-import icon from "./browser/icon.svg" with { type: "text" };
-import figures from "./browser/figures.css" with { type: "text" };
-import screens from "./browser/screens.css" with { type: "text" };
-import style from "./browser/style.css" with { type: "text" };
 import activityView from "./browser/activity_view.js" with { type: "text" };
 import backupsView from "./browser/backups_view.js" with { type: "text" };
 import change from "./browser/change.js" with { type: "text" };
@@ -14,8 +9,11 @@ import dataActions from "./browser/data_actions.js" with { type: "text" };
 import demo from "./browser/demo.js" with { type: "text" };
 import dialog from "./browser/dialog.js" with { type: "text" };
 import dom from "./browser/dom.js" with { type: "text" };
+import figures from "./browser/figures.css" with { type: "text" };
 import format from "./browser/format.js" with { type: "text" };
 import historyView from "./browser/history_view.js" with { type: "text" };
+import icon from "./browser/icon.svg" with { type: "text" };
+import template from "./browser/index.html" with { type: "text" };
 import main from "./browser/main.js" with { type: "text" };
 import nodeView from "./browser/node_view.js" with { type: "text" };
 import overviewView from "./browser/overview_view.js" with { type: "text" };
@@ -23,9 +21,11 @@ import parts from "./browser/parts.js" with { type: "text" };
 import picture from "./browser/picture.js" with { type: "text" };
 import reader from "./browser/reader.js" with { type: "text" };
 import scene from "./browser/scene.js" with { type: "text" };
+import screens from "./browser/screens.css" with { type: "text" };
 import sessionTree from "./browser/session_tree.js" with { type: "text" };
 import settingsView from "./browser/settings_view.js" with { type: "text" };
 import shell from "./browser/shell.js" with { type: "text" };
+import style from "./browser/style.css" with { type: "text" };
 
 /** Each stands after those that it imports. */
 const MODULES = [

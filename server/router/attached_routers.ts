@@ -7,15 +7,15 @@
 import { createHash } from "node:crypto";
 import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { Problem } from "../request/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { HbaCheckSettings } from "./loop/hba_check.ts";
 import {
-  type HbaCheckSettings,
   mergeSessionAnswers,
   type SessionAnswer,
   type SessionQuery,
-} from "./loop/mod.ts";
+} from "./loop/messages.ts";
+import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
-import type { RoutingTable } from "./routes/mod.ts";
 
 /** What a router that runs alone must know besides its table. None of it is secret. */
 export interface ClusterDescription {

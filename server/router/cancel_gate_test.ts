@@ -3,7 +3,7 @@ import {
   type CancelGate,
   createCancelGate,
   type HeldCancel,
-} from "./cancel_gate.ts";
+} from "./router.ts";
 
 /** Who waits, in turn; null for no answer. */
 type Answers = readonly (readonly number[] | null)[];

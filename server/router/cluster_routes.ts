@@ -10,19 +10,19 @@ import {
   type Observations,
   plannedStopOf,
 } from "../../pg/policy/mod.ts";
-import type { NodeConfig } from "../config/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import type {
   CancelLookupResult,
   CancelRequest,
   LoopQuestion,
-} from "./loop/mod.ts";
-import type { Routes, RouteSource } from "./router.ts";
+} from "./loop/messages.ts";
 import {
   computeRoutingTable,
   EMPTY_ROUTING_TABLE,
   hbaTextsOf,
-} from "./routes/mod.ts";
-import { isProofOf } from "./scripts/mod.ts";
+} from "./route_table.ts";
+import type { Routes, RouteSource } from "./router.ts";
+import { isProofOf } from "./scripts/scram.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {

@@ -7,19 +7,23 @@ import {
   withDeadline,
 } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { logger } from "../observe/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
 import {
   POLL_MS,
   type RouterPoll,
   type RouterUpdate,
   type SentRoutes,
 } from "./attached_routers.ts";
-import type { LoopQuestion, SessionAnswer, SessionQuery } from "./loop/mod.ts";
+import type {
+  LoopQuestion,
+  SessionAnswer,
+  SessionQuery,
+} from "./loop/messages.ts";
+import { EMPTY_ROUTING_TABLE } from "./route_table.ts";
 import type { Routes, RouteSource } from "./router.ts";
-import { EMPTY_ROUTING_TABLE } from "./routes/mod.ts";
 
 /** Options of {@linkcode RemoteRoutes}. */
-export interface RemoteRoutesOptions {
+interface RemoteRoutesOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];
   readonly clock: Clock;

@@ -7,36 +7,61 @@ import {
   type HostPort,
   invariant,
   messageOf,
+  pause,
   present,
   withTimeout,
 } from "../../base/mod.ts";
+import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
+import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import type { NodeConfig } from "../config/mod.ts";
-import { logger } from "../observe/mod.ts";
-import { type CancelGate, createCancelGate } from "./cancel_gate.ts";
-import { watchCertificates } from "./certificate_watch.ts";
-import { createHostResolver, type HostResolver } from "./host_resolver.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { logger } from "../platform/observe/logger.ts";
+import type { HbaCheckSettings } from "./loop/hba_check.ts";
 import type {
   CancelLookupResult,
   CancelRequest,
-  HbaCheckSettings,
+  CancelVerdict,
   ListeningPorts,
   LoopQuestion,
   LoopSettings,
   RouteLease,
-  RouterCertificates,
   RouterStats,
   SessionAnswer,
   SessionQuery,
   StopProgress,
-} from "./loop/mod.ts";
-import { EMPTY_ROUTING_TABLE, type RoutingTable } from "./routes/mod.ts";
+} from "./loop/messages.ts";
+import type { RouterCertificates } from "./loop/tls_sockets.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTable } from "./route_table.ts";
 import {
   startThreadPool,
   type ThreadPool,
   type ThreadPoolEvent,
 } from "./thread_pool.ts";
-import { readTls } from "../../pg/instance/mod.ts";
+
+/** Route refreshes per election timeout. With several, one may be late. */
+const REFRESHES_PER_TIMEOUT = 4;
+/** Lease renewals per election timeout, while sessions need the lease. */
+const CONFIRMATIONS_PER_TIMEOUT = 3;
+/** A survey takes three seconds at most. */
+const ANSWER_TIMEOUT_MS = 3300;
+/** What the loops may take beyond their own time limits before a stop. */
+const STOP_SLACK_MS = 1000;
+/** The maximum number of threads if none is configured. */
+const MAX_DEFAULT_THREADS = 8;
+/** The delay before a restart after the threads have failed. */
+const RESTART_MS = 1000;
+/** The maximum number of concurrent requests to the loops. */
+const MAX_REQUESTS = 1000;
+const NO_PROGRESS: StopProgress = { stop: null, stage: "held" };
+
+const LOG = logger("router");
+/** The minimum interval between queries. Clients can send any number of requests, so all held ones share a query. */
+const QUERY_INTERVAL_MS = 20;
+const CHECK_MS = 5000;
+/** How long a resolved address is cached. */
+const MAX_AGE_MS = 5000;
+/** The cache size. A cluster has far fewer members. */
+const MAX_NAMES = 1000;
 
 /** A routing table, and the pg_hba rules that it names by version. */
 export interface Routes {
@@ -69,24 +94,6 @@ export interface RouterOptions {
   /** Called when {@linkcode Router.report} has changed. */
   onReport(): void;
 }
-
-/** Route refreshes per election timeout. With several, one may be late. */
-const REFRESHES_PER_TIMEOUT = 4;
-/** Lease renewals per election timeout, while sessions need the lease. */
-const CONFIRMATIONS_PER_TIMEOUT = 3;
-/** A survey takes three seconds at most. */
-const ANSWER_TIMEOUT_MS = 3300;
-/** What the loops may take beyond their own time limits before a stop. */
-const STOP_SLACK_MS = 1000;
-/** The maximum number of threads if none is configured. */
-const MAX_DEFAULT_THREADS = 8;
-/** The delay before a restart after the threads have failed. */
-const RESTART_MS = 1000;
-/** The maximum number of concurrent requests to the loops. */
-const MAX_REQUESTS = 1000;
-const NO_PROGRESS: StopProgress = { stop: null, stage: "held" };
-
-const LOG = logger("router");
 
 type LoopReply = Extract<ThreadPoolEvent, { kind: "stats" | "result" }>;
 
@@ -426,4 +433,173 @@ async function addressFor(place: HostPort | null): Promise<HostPort | null> {
   if (place === null || isIP(place.host) !== 0) return place;
   const { address } = await lookup(place.host);
   return { host: address, port: place.port };
+}
+
+/** A cancel request that a loop holds until it knows whether the backend waits for standbys. */
+export interface HeldCancel {
+  /** The index of the loop that holds the request. `id` is unique within that loop. */
+  readonly loop: number;
+  readonly id: number;
+  /** The primary that runs the target session. */
+  readonly member: MemberId;
+  readonly epoch: Epoch;
+  /** The pid of the session's backend. */
+  readonly pid: number;
+}
+
+/** The dependencies of {@linkcode createCancelGate}. */
+interface CancelGateOptions {
+  readonly clock: Clock;
+  /** Whether an epoch is still open. */
+  isLive(epoch: Epoch): boolean;
+  /** Returns the backends of a primary that wait for synchronous replication. */
+  syncWaiters(
+    member: MemberId,
+  ): Promise<ReadonlySet<number>>;
+  /** Receives the verdict on a request. */
+  settle(request: HeldCancel, verdict: CancelVerdict): void;
+}
+
+/** Decides when cancel requests may be forwarded to the primary. */
+export interface CancelGate {
+  /** Queues a request. Its verdict follows later. */
+  add(request: HeldCancel): void;
+  /** Resolves when no request is held. That happens soon after the open epoch ends. */
+  idle(): Promise<void>;
+}
+
+/**
+ * Holds cancel requests back while their backends wait for standbys. PostgreSQL would end the wait and report success
+ * for a commit that no standby has (T1). A failed query counts as waiting.
+ *
+ * @param options The dependencies.
+ */
+export function createCancelGate(options: CancelGateOptions): CancelGate {
+  const { clock } = options;
+  /** Each request, and whether it was held because its statement waited. */
+  const held = new Map<HeldCancel, boolean>();
+  let running: Promise<void> | null = null;
+  let askedMs = -Infinity;
+
+  async function run(): Promise<void> {
+    while (held.size > 0) {
+      const pauseMs = askedMs + QUERY_INTERVAL_MS - clock.nowMs();
+      if (pauseMs > 0) {
+        await pause(clock, pauseMs);
+      }
+      askedMs = clock.nowMs();
+      await checkHeldCancels(options, held);
+    }
+  }
+
+  function begin(): void {
+    running ??= run().finally(() => {
+      running = null;
+      if (held.size > 0) begin();
+    });
+  }
+
+  return {
+    add: (request) => {
+      held.set(request, false);
+      begin();
+    },
+    idle: async () => {
+      while (running) await running;
+    },
+  };
+}
+
+async function checkHeldCancels(
+  { isLive, syncWaiters, settle }: CancelGateOptions,
+  held: Map<HeldCancel, boolean>,
+): Promise<void> {
+  const end = (request: HeldCancel, verdict: CancelVerdict): void => {
+    held.delete(request);
+    settle(request, verdict);
+  };
+  const asked: HeldCancel[] = [];
+  for (const request of [...held.keys()]) {
+    if (isLive(request.epoch)) asked.push(request);
+    else end(request, "over");
+  }
+  // Only one epoch is open, so all requests target the same primary.
+  const [first] = asked;
+  if (!first) return;
+  const waiters = await syncWaiters(first.member).catch(() => null);
+  for (const request of asked) {
+    if (waiters === null || waiters.has(request.pid)) held.set(request, true);
+    else end(request, held.get(request) ? "after_wait" : "at_once");
+  }
+}
+
+/**
+ * Calls `onChange` for PostgreSQL's certificates, and again whenever they are renewed. Files that can't be used are
+ * passed over: the agent reports them, and PostgreSQL keeps the former ones too.
+ */
+async function watchCertificates(
+  files: RouterCertificates,
+  { clock, signal, onChange }: {
+    readonly clock: Clock;
+    readonly signal: AbortSignal;
+    readonly onChange: () => void;
+  },
+): Promise<void> {
+  for (let known = ""; !signal.aborted; await pause(clock, CHECK_MS, signal)) {
+    const found = await readTls(files).then(JSON.stringify, () => known);
+    if (found !== known) onChange();
+    known = found;
+  }
+}
+
+interface CachedHost {
+  address: string | null;
+  askedAtMs: number;
+  isAsking: boolean;
+}
+
+/** Resolves host names in the background. */
+interface HostResolver {
+  /** Returns the cached address of a host; null until the first lookup succeeds. */
+  addressOf(host: string): string | null;
+}
+
+/**
+ * Creates a caching host resolver.
+ *
+ * @param nowMs The time source.
+ * @param onChange Called when an address changes.
+ */
+function createHostResolver(
+  nowMs: () => number,
+  onChange: () => void,
+): HostResolver {
+  const all = new Map<string, CachedHost>();
+
+  async function ask(host: string, known: CachedHost): Promise<void> {
+    known.isAsking = true;
+    known.askedAtMs = nowMs();
+    try {
+      const { address } = await lookup(host);
+      const isNew = address !== known.address;
+      known.address = address;
+      if (isNew) onChange();
+    } catch {
+      // Keep the last known address.
+    } finally {
+      known.isAsking = false;
+    }
+  }
+
+  return {
+    addressOf(host): string | null {
+      if (isIP(host) !== 0) return host;
+      const known = all.get(host) ??
+        { address: null, askedAtMs: -Infinity, isAsking: false };
+      if (all.size < MAX_NAMES) all.set(host, known);
+      const isOld = nowMs() - known.askedAtMs >= MAX_AGE_MS;
+      if (isOld && !known.isAsking) void ask(host, known);
+      return known.address;
+    },
+  };
 }

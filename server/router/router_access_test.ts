@@ -1,5 +1,5 @@
-import { connect } from "node:net";
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { connect } from "node:net";
 import {
   fakeServerOf,
   GREETING_BYTES,

@@ -7,20 +7,20 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
-import { readSecretFile } from "../config/mod.ts";
 import {
   generateAuthority,
   generateTlsKey,
   issueNodeCertificate,
-} from "../join/mod.ts";
+} from "../members/authority.ts";
+import { readSecretFile } from "../platform/config/secret_file.ts";
+import { logger } from "../platform/observe/logger.ts";
 import {
   createMetricRegistry,
-  logger,
   METRICS_CONTENT_TYPE,
-} from "../observe/mod.ts";
+} from "../platform/observe/metrics.ts";
+import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 import { Router, type RouterOptions } from "./router.ts";
-import { defineRouterMetrics } from "./router_metrics.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {

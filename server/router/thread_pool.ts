@@ -1,21 +1,29 @@
 import { messageOf } from "../../base/mod.ts";
-import { logger } from "../observe/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
 import {
-  type Libc,
+  CLIENT_REFUSAL_REASONS,
   type ListeningPorts,
   type LoopSettings,
   mergeSessionAnswers,
-  openLibc,
-  openSharedState,
   type RouterStats,
+  SESSION_END_REASONS,
   type SessionAnswer,
-  type SharedState,
   type StopProgress,
+  type TargetCount,
   type ThreadCommand,
   type ThreadEvent,
-} from "./loop/mod.ts";
-import { mergeProgress, mergeStats } from "./merge.ts";
-import { openEventFd, type RouterThread, startThread } from "./thread.ts";
+} from "./loop/messages.ts";
+import { openSharedState, type SharedState } from "./loop/shared_state.ts";
+import { type Libc, openLibc } from "./loop/sockets.ts";
+import { threadModuleUrl } from "./loop/thread_module.ts";
+import { type LoopStart, THREAD_NAME } from "./loop/worker.ts";
+
+/** Beyond this many pending requests the oldest is dropped: some thread is not responding. */
+const MAX_PENDING_REQUESTS = 1000;
+
+const LOG = logger("router");
+const EVENTFD_FLAGS = 0o2004000;
+const STAGES = ["waiting", "quiet", "holding", "held"] as const;
 
 /** The thread events that the pool passes on to the main thread's router. */
 export type ThreadPoolEvent = Extract<
@@ -69,11 +77,6 @@ interface ThreadPoolState {
 
 /** Collects the responses of several threads, by request, until all have arrived. */
 type PendingResponses<T> = Map<string, { left: number; readonly parts: T[] }>;
-
-/** Beyond this many pending requests the oldest is dropped: some thread is not responding. */
-const MAX_PENDING_REQUESTS = 1000;
-
-const LOG = logger("router");
 
 /**
  * Starts the pool with its first thread.
@@ -267,4 +270,175 @@ function closeFiles({ libc, shared, handFds }: ThreadPoolState): void {
   }
   for (const fd of handFds) libc.call.close(fd);
   libc.close();
+}
+
+/** One of a router's loops in its thread. */
+interface RouterThread {
+  readonly ports: ListeningPorts;
+  /** The loop's monotonic time in milliseconds. */
+  nowMs(): number;
+  /** Sends a command to the thread. */
+  send(order: ThreadCommand): void;
+  /** Resolves when the thread has ended: with the reason of a failure, else null. */
+  readonly ended: Promise<string | null>;
+  /** Stops the thread and ends all its sessions. */
+  stop(): Promise<void>;
+}
+
+/** A thread's index, shared memory and handover eventfd. */
+type ThreadIdentity = Omit<LoopStart, "settings" | "wakeFd">;
+
+/**
+ * Creates a non-blocking eventfd.
+ *
+ * @param libc The C library.
+ * @returns The descriptor. The caller closes it.
+ */
+function openEventFd({ call }: Libc): number {
+  return call.eventfd(0, EVENTFD_FLAGS);
+}
+
+/**
+ * Starts a router thread. The thread blocks in epoll, so each command also signals an eventfd to wake it.
+ *
+ * @param settings The router settings, with hosts resolved to IP addresses.
+ * @param place The thread's index and shared resources.
+ * @param onEvent Receives the thread's events.
+ * @returns The thread, which listens.
+ * @throws {Error} When it can't listen.
+ */
+async function startThread(
+  settings: LoopSettings,
+  place: ThreadIdentity,
+  onEvent: (event: ThreadEvent) => void,
+): Promise<RouterThread> {
+  const libc = openLibc();
+  const wakeFd = openEventFd(libc);
+  const worker = new Worker(threadModuleUrl(), {
+    type: "module",
+    name: THREAD_NAME,
+  });
+  const start: LoopStart = { settings, wakeFd, ...place };
+  const ready = Promise.withResolvers<ListeningPorts>();
+  const ended = Promise.withResolvers<string | null>();
+  const state: ThreadState = { why: null, isOver: false };
+  worker.onmessage = ({ data }: MessageEvent<ThreadEvent>): void => {
+    if (data.kind === "here") worker.postMessage(start);
+    else if (data.kind === "ready") ready.resolve(data.ports);
+    else if (data.kind === "failed") state.why = data.why;
+    else if (data.kind === "stopped") finish();
+    else onEvent(data);
+  };
+  worker.onerror = (event): void => {
+    event.preventDefault();
+    state.why ??= event.message;
+    finish();
+  };
+  function finish(): void {
+    if (state.isOver) return;
+    state.isOver = true;
+    worker.terminate();
+    libc.call.close(wakeFd);
+    libc.close();
+    ready.reject(new Error(state.why ?? "The router has stopped"));
+    ended.resolve(state.why);
+  }
+  const order = (value: ThreadCommand): void => {
+    if (!state.isOver) send(worker, libc, wakeFd, value);
+  };
+  const stop = async (): Promise<void> => {
+    order({ kind: "stop" });
+    await ended.promise;
+  };
+  try {
+    const ports = await ready.promise;
+    const nowMs = (): number => state.isOver ? Infinity : libc.nowMs();
+    return { ports, nowMs, send: order, ended: ended.promise, stop };
+  } catch (error) {
+    await ended.promise;
+    throw new Error(
+      `The router can't start: ${
+        messageOf(error)
+      }; see read_write and read_only in [router]`,
+    );
+  }
+}
+
+interface ThreadState {
+  why: string | null;
+  isOver: boolean;
+}
+
+function send(
+  worker: Worker,
+  { call }: Libc,
+  wakeFd: number,
+  order: ThreadCommand,
+): void {
+  worker.postMessage(order);
+  call.eventfd_write(wakeFd, 1n);
+}
+
+/**
+ * Merges the statistics of all loops.
+ *
+ * @param parts The statistics of each loop, the listening loop first.
+ * @returns The router's statistics.
+ */
+export function mergeStats(parts: readonly RouterStats[]): RouterStats {
+  const [first] = parts;
+  if (first === undefined) {
+    throw new Error("There are no router statistics to merge");
+  }
+  const sum = (of: (part: RouterStats) => number): number =>
+    parts.reduce((total, part) => total + of(part), 0);
+  const most = (of: (part: RouterStats) => number): number =>
+    Math.max(...parts.map(of));
+  const sums = <K extends string>(
+    keys: readonly K[],
+    of: (part: RouterStats) => Readonly<Record<K, number>>,
+  ): Record<K, number> =>
+    Object.fromEntries(
+      keys.map((key) => [key, sum((part) => of(part)[key])]),
+    ) as Record<K, number>;
+  return {
+    ...first,
+    isTrusted: parts.every(({ isTrusted }) => isTrusted),
+    sessions: mergeSessions(parts.flatMap(({ sessions }) => sessions)),
+    opening: sum(({ opening }) => opening),
+    waiting: sum(({ waiting }) => waiting),
+    cancels: sum(({ cancels }) => cancels),
+    longestWaitMs: most(({ longestWaitMs }) => longestWaitMs),
+    longestWaitEverMs: most(({ longestWaitEverMs }) => longestWaitEverMs),
+    accepted: sum(({ accepted }) => accepted),
+    refused: sums(CLIENT_REFUSAL_REASONS, ({ refused }) => refused),
+    ended: sums(SESSION_END_REASONS, ({ ended }) => ended),
+    heldCancels: sum(({ heldCancels }) => heldCancels),
+    droppedCancels: sum(({ droppedCancels }) => droppedCancels),
+    bytesFromClients: sum(({ bytesFromClients }) => bytesFromClients),
+    bytesFromServers: sum(({ bytesFromServers }) => bytesFromServers),
+    moved: sum(({ moved }) => moved),
+  };
+}
+
+/** Merges the progress of loops or routers before a stop. Together they are as far as the slowest, but hold as soon as one does. */
+export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
+  const stop = parts[0]?.stop ?? null;
+  const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
+  const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
+  const isHolding = stages.includes("holding") || stages.includes("held");
+  return {
+    stop,
+    stage: isHolding && slowest !== "held" ? "holding" : slowest,
+  };
+}
+
+function mergeSessions(counts: readonly TargetCount[]): TargetCount[] {
+  const merged = new Map<string, TargetCount>();
+  for (const one of counts) {
+    const key = `${one.door} ${one.member} ${one.epoch}`;
+    const count = (merged.get(key)?.count ?? 0) + one.count;
+    merged.set(key, { ...one, count });
+  }
+  return [...merged.values()];
 }

@@ -1,8 +1,8 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { LoopSettings, ThreadCommand } from "./loop/mod.ts";
-import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
 import { longTest } from "../../tests/kits/long.ts";
-import { until } from "../../tests/kits/nodes/until.ts";
+import { until } from "../../tests/kits/nodes/mod.ts";
+import type { LoopSettings, ThreadCommand } from "./loop/messages.ts";
+import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */

@@ -1,14 +1,13 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { freePort } from "../../tests/kits/base/ports.ts";
 import type { ProposeOptions } from "../../raft/mod.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import { needing } from "../../tests/kits/programs.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import type { NodeContext } from "../api/mod.ts";
-import { type AuditedCall, createAuditLog } from "../observe/mod.ts";
-import type { BridgeUser } from "./authentication.ts";
+import type { NodeContext } from "../context.ts";
+import { type AuditedCall, createAuditLog } from "../platform/observe/audit.ts";
+import { type BridgeUser, scramKeys } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
-import { scramKeys } from "./scram.ts";
-import { needing } from "../../tests/kits/programs.ts";
 
 /** So many clients are served at most until the bridge has heard that another has gone. */
 const MAX_ROUNDS = 100;

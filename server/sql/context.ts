@@ -1,11 +1,17 @@
-import type { NodeContext, WatcherView } from "../api/mod.ts";
-import type { SettingView } from "../config/mod.ts";
+import type { ProposeOptions } from "../../raft/mod.ts";
+import type { NodeContext } from "../context.ts";
+import type { WatcherView } from "../kv/watch.ts";
+import {
+  type CallDeadline,
+  Problem,
+  proposeLimitsFor,
+} from "../platform/http/problem.ts";
 import type {
   ActivityRecorder,
   RaftTrafficCounts,
-  SeriesSample,
-} from "../observe/mod.ts";
-import type { CallDeadline } from "../request/mod.ts";
+} from "../platform/observe/event_journal.ts";
+import type { SeriesSample } from "../platform/observe/metrics.ts";
+import type { SettingView } from "./guc_service.ts";
 import type { BridgeArgument } from "./statement.ts";
 
 /** The identity of a node that is to be added as a member. */
@@ -17,7 +23,7 @@ export interface JoinerIdentity {
 }
 
 /** A line of the agent's log. */
-export interface LogLine {
+interface LogLine {
   readonly atMs: number;
   readonly level: string;
   readonly source: string;
@@ -100,3 +106,27 @@ export type BridgeOperation = (
   args: readonly BridgeArgument[],
   end: CallDeadline,
 ) => unknown;
+
+/** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
+export function proposeOptions(
+  context: BridgeContext,
+  end: CallDeadline,
+): ProposeOptions {
+  requireLeader(context);
+  return { ...proposeLimitsFor(end), forward: context.forwardsWrites() };
+}
+
+/**
+ * Requires this node to be the leader, unless pgraft.forward_writes is on.
+ *
+ * @throws {Problem} If this node is not the leader. The problem names the leader.
+ */
+export function requireLeader(context: BridgeContext): void {
+  const { node } = context;
+  if (context.forwardsWrites()) return;
+  const { leaderId } = node.raft.leadership();
+  if (leaderId === node.id) return;
+  throw new Problem("not_leader", `Node ${node.id} is not the leader`, {
+    leader: leaderId === 0 ? null : { id: leaderId, address: "" },
+  });
+}

@@ -5,14 +5,17 @@ import {
   type SqlFunction,
   type SqlType,
 } from "../../pg/sql/mod.ts";
-import type { CallDeadline } from "../request/mod.ts";
+import type { CallDeadline } from "../platform/http/problem.ts";
 import type { BridgeContext, PendingSqlCall } from "./context.ts";
-import { BRIDGE_OPERATIONS } from "./operations/all.ts";
-import { SqlProblem } from "./sql_errors.ts";
-import type { BridgeArgument, BridgeStatement } from "./statement.ts";
+import { BRIDGE_OPERATIONS } from "./functions.ts";
+import {
+  type BridgeArgument,
+  type BridgeStatement,
+  SqlProblem,
+} from "./statement.ts";
 
 /** A result set: column names, and rows as text. */
-export interface ResultSet {
+interface ResultSet {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
 }
@@ -21,7 +24,7 @@ export interface ResultSet {
 export type Principal = "extension" | "monitor" | "admin";
 
 /** The principal and the deadline of a statement. */
-export interface SqlCaller {
+interface SqlCaller {
   readonly principal: Principal;
   readonly end: CallDeadline;
 }

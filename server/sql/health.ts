@@ -1,11 +1,12 @@
 import type { Clock, Timer } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { isReachable, type NodeContext } from "../api/mod.ts";
+import type { NodeContext } from "../context.ts";
 import {
   memberPostgresToJson,
   syncToJson,
   whyPrimaryRefusesLogins,
-} from "../postgres/mod.ts";
+} from "../ha/responses.ts";
+import { isReachable } from "../ha/status.ts";
 import type { ClusterHealth, HealthMonitor } from "./context.ts";
 
 /** The states of a healthy PostgreSQL. */
@@ -86,7 +87,7 @@ export interface RunningHealthMonitor extends HealthMonitor {
 }
 
 /** Options of {@linkcode startHealthMonitor}. */
-export interface HealthMonitorOptions {
+interface HealthMonitorOptions {
   readonly node: NodeContext;
   readonly clock: Clock;
   /** The interval between checks. It is read again before each wait. */

@@ -10,14 +10,16 @@ import {
   readyForQuery,
   rowDescription,
 } from "../../pg/protocol/mod.ts";
-import { problemOf } from "../http/mod.ts";
-import { type AuditLog, logger } from "../observe/mod.ts";
+import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import {
+  type AuditCaller,
   type CallDeadline,
   createCallDeadline,
   problemOfCall,
-} from "../request/mod.ts";
-import { auditRecordOf } from "./audit_record.ts";
+} from "../platform/http/problem.ts";
+import { problemOf } from "../platform/http/request_handler.ts";
+import type { AuditKind, AuditLog } from "../platform/observe/audit.ts";
+import { logger } from "../platform/observe/logger.ts";
 import { authenticate, type AuthMethod, sendReady } from "./authentication.ts";
 import {
   type ClientConnection,
@@ -30,8 +32,13 @@ import {
   isMutatingStatement,
   type Principal,
 } from "./execute_statement.ts";
-import { SqlProblem, toSqlError } from "./sql_errors.ts";
-import { type BridgeStatement, parseStatement } from "./statement.ts";
+import {
+  type BridgeArgument,
+  type BridgeStatement,
+  parseStatement,
+  SqlProblem,
+  toSqlError,
+} from "./statement.ts";
 
 /** How long a session may be idle. */
 const IDLE_TIMEOUT_MS = 600_000;
@@ -49,6 +56,8 @@ const STARTUP_CALL_WAIT_MS = 50;
 const MAX_STARTUP_RESULT_CHARS = 8000;
 
 const LOG = logger("bridge");
+/** The arguments that the SQL body of pgraft_execute passes to the agent. */
+const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
 /** Options of {@linkcode serveSession}. */
 export interface SessionOptions {
@@ -280,4 +289,63 @@ function inAscii(fields: ErrorFields): ErrorFields {
     ...(fields.hint === undefined ? {} : { hint: plain(fields.hint) }),
     ...(fields.detail === undefined ? {} : { detail: plain(fields.detail) }),
   };
+}
+
+/** The audit record of a call. */
+interface AuditedStatement {
+  readonly kind: AuditKind;
+  readonly caller: AuditCaller;
+  readonly call: string;
+  readonly request: Readonly<Record<string, BridgeArgument>>;
+}
+
+const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
+  extension: "sql function",
+  monitor: "sql monitor",
+  admin: "sql admin",
+};
+
+/**
+ * Builds the audit record of a statement; null if the statement changes nothing.
+ *
+ * @param statement The parsed statement.
+ * @param principal The authenticated client.
+ */
+function auditRecordOf(
+  statement: BridgeStatement,
+  principal: Principal,
+): AuditedStatement | null {
+  if (statement.kind !== "call" && statement.kind !== "select") return null;
+  const name = statement.kind === "call" ? statement.operation : statement.name;
+  if (!isMutatingStatement(statement)) return null;
+  const row = SQL_FUNCTIONS.find((one) => one.name === name);
+  const kind = row?.audit ?? "control";
+  if (kind === "none") return null;
+  const operation = row?.implementation.kind === "call"
+    ? row.implementation.operation
+    : name;
+  const values = statement.arguments ?? [];
+  const names = argumentsOf(name, operation, values.length);
+  return {
+    kind,
+    caller: CALLERS[principal],
+    call: name,
+    request: Object.fromEntries(
+      values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
+    ),
+  };
+}
+
+function argumentsOf(
+  name: string,
+  operation: string,
+  count: number,
+): readonly string[] {
+  if (name === "pgraft_execute") return EXECUTE_ARGUMENTS;
+  const row = SQL_FUNCTIONS.find((one) =>
+    one.implementation.kind === "call" &&
+    one.implementation.operation === operation &&
+    one.arguments.length === count
+  );
+  return row?.arguments.map((one) => one.name) ?? [];
 }

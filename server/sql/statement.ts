@@ -1,4 +1,15 @@
-import { Problem } from "../request/mod.ts";
+import type { ErrorFields } from "../../pg/protocol/mod.ts";
+import { bytesToByteString, byteStringToBytes } from "../../raft/node/mod.ts";
+import { Problem, type ProblemCode } from "../platform/http/problem.ts";
+import { problemOf } from "../platform/http/request_handler.ts";
+
+const CALL = /^CALL ([0-9a-f]*)$/;
+const SET_ENCODING = /^set\s+client_encoding\s+to\s+'([A-Za-z0-9_-]{1,32})'$/i;
+const VALUE =
+  /\s*(?:(null|true|false)\b|(-?\d{1,15})(?![\w.])|'((?:[^']|'')*)')\s*/iy;
+
+/** The maximum number of arguments. */
+const MAX_ARGUMENTS = 8;
 
 /** An argument of an SQL function. */
 export type BridgeArgument = string | number | boolean | null;
@@ -23,15 +34,8 @@ export type BridgeStatement =
   | { readonly kind: "set_encoding"; readonly encoding: string }
   | { readonly kind: "empty" };
 
-const CALL = /^CALL ([0-9a-f]*)$/;
-const SET_ENCODING = /^set\s+client_encoding\s+to\s+'([A-Za-z0-9_-]{1,32})'$/i;
 const SELECT =
   /^select\s+(?:\*\s+from\s+)?(?:(?:pgraft|public)\s*\.\s*)?([a-z_][a-z0-9_]{0,62})\s*(?:\(([^]*)\))?$/i;
-const VALUE =
-  /\s*(?:(null|true|false)\b|(-?\d{1,15})(?![\w.])|'((?:[^']|'')*)')\s*/iy;
-
-/** The maximum number of arguments. */
-const MAX_ARGUMENTS = 8;
 
 /**
  * Parses a statement. This is not full SQL: only one function call with literals, or one view.
@@ -122,4 +126,183 @@ function valueOf([, word, number, quoted]: RegExpExecArray): BridgeArgument {
   if (number !== undefined) return Number(number);
   const lower = (word ?? "").toLowerCase();
   return lower === "null" ? null : lower === "true";
+}
+
+/** Returns a required text argument. */
+export function requireTextArgument(
+  args: readonly BridgeArgument[],
+  at: number,
+  name: string,
+): string {
+  const value = args[at];
+  if (typeof value === "string") return value;
+  throw missing(name, value);
+}
+
+/** Returns a required numeric argument within a range. */
+export function requireNumberArgument(
+  args: readonly BridgeArgument[],
+  at: number,
+  name: string,
+  { min = 0, max = Number.MAX_SAFE_INTEGER } = {},
+): number {
+  const value = args[at];
+  if (typeof value !== "number") throw missing(name, value);
+  if (value >= min && value <= max) return value;
+  throw new SqlProblem(
+    "22023",
+    `invalid ${name}: ${value} is not from ${min} to ${max}`,
+  );
+}
+
+/** Returns a required boolean argument. */
+export function requireBooleanArgument(
+  args: readonly BridgeArgument[],
+  at: number,
+  name: string,
+): boolean {
+  const value = args[at];
+  if (typeof value === "boolean") return value;
+  throw missing(name, value);
+}
+
+function missing(name: string, value: BridgeArgument | undefined): SqlProblem {
+  return value === null || value === undefined
+    ? new SqlProblem("22004", `${name} is NULL: give a value`)
+    : new SqlProblem("42804", `${name}: ${value} is of another type`);
+}
+
+/** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
+const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
+  bad_request: "22023",
+  unauthorized: "28000",
+  forbidden: "42501",
+  not_found: "P0002",
+  method_not_allowed: "0A000",
+  request_timeout: "57014",
+  conflict: "55000",
+  precondition_failed: "55000",
+  compacted: "55000",
+  too_large: "54000",
+  unsupported_media_type: "22023",
+  key_reused: "22023",
+  bad_time: "22007",
+  not_done: "55000",
+  busy: "53000",
+  internal: "XX000",
+  not_leader: "RF001",
+  no_quorum: "RF002",
+  stopping: "57P03",
+  outcome_unknown: "40003",
+};
+
+const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
+  busy: "Nothing happened: try again.",
+  no_quorum: "Nothing happened: try again once a leader is known.",
+  outcome_unknown:
+    "It may have happened, or may happen yet: look before you repeat it.",
+  too_large: "Nothing happened.",
+};
+
+/** A problem with an explicit SQLSTATE. */
+export class SqlProblem extends Problem {
+  /** The SQLSTATE. */
+  readonly sqlState: string;
+
+  /** Creates the problem. */
+  constructor(sqlState: string, message: string, hint?: string) {
+    super(
+      "bad_request",
+      message,
+      hint === undefined ? {} : { extra: { hint } },
+    );
+    this.sqlState = sqlState;
+  }
+}
+
+/**
+ * Converts an error to the fields of an ErrorResponse.
+ *
+ * @param error What was thrown.
+ * @param changes Whether the failed statement changes state.
+ */
+export function toSqlError(error: unknown, changes: boolean): ErrorFields {
+  const problem = problemOf(error, changes);
+  const { leader, extra } = problem.options;
+  const isNotLeader = problem.code === "not_leader";
+  const sqlState = problem instanceof SqlProblem
+    ? problem.sqlState
+    : SQL_STATES[problem.code];
+  const hint = isNotLeader
+    ? leaderHint(leader?.id ?? 0)
+    : typeof extra?.hint === "string"
+    ? extra.hint
+    : HINTS[problem.code];
+  const message = isNotLeader
+    ? `This node is not the leader (current leader: ${leader?.id ?? 0})`
+    : problem.message;
+  return {
+    severity: "ERROR",
+    sqlState,
+    message,
+    ...(hint === undefined ? {} : { hint }),
+  };
+}
+
+function leaderHint(id: number): string {
+  return id === 0
+    ? "No leader is known: try again once there is one."
+    : `Call it on node ${id}, or set pgraft.forward_writes to on.`;
+}
+
+/** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
+function decodeSqlText(bytes: Uint8Array): string | null {
+  try {
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
+      .decode(bytes);
+    return text.includes("\0") ? null : text;
+  } catch {
+    return null;
+  }
+}
+
+/** Formats a byte string as text, or in bytea hex format if it is not valid text. */
+export function formatTextOrHex(bytes: string): string {
+  const plain = byteStringToBytes(bytes);
+  return decodeSqlText(plain) ?? `\\x${plain.toHex()}`;
+}
+
+/**
+ * Decodes bytes that must be valid text.
+ *
+ * @param what The name of the value in the error.
+ * @throws {SqlProblem} If the bytes are not valid text.
+ */
+export function requireText(bytes: Uint8Array, what: string): string {
+  const text = decodeSqlText(bytes);
+  if (text !== null) return text;
+  throw new SqlProblem(
+    "22021",
+    `${what} is not text: its bytes are no UTF-8, or hold a zero`,
+    "Read it over HTTP, in base64.",
+  );
+}
+
+/** Like {@linkcode requireText}, for a byte string. */
+export function requireByteStringText(bytes: string, what: string): string {
+  return requireText(byteStringToBytes(bytes), what);
+}
+
+/** Encodes text as a UTF-8 byte string for the key-value store. */
+export function encodeSqlText(text: string): string {
+  return bytesToByteString(new TextEncoder().encode(text));
+}
+
+/**
+ * Formats a time as an ISO 8601 timestamp for PostgreSQL.
+ *
+ * @param atMs Unix time in milliseconds. Null is passed through.
+ */
+export function isoTime(atMs: number | null): string | null {
+  return atMs === null ? null : new Date(atMs).toISOString();
 }

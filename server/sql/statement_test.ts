@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { Problem } from "../request/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { parseStatement } from "./statement.ts";
 
 function call(operation: string, values: unknown): string {

@@ -6,10 +6,9 @@ import {
   type SqlType,
 } from "../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { NO_CALL_DEADLINE } from "../request/mod.ts";
-import { BRIDGE_OPERATIONS } from "./operations/all.ts";
-import { toSqlError } from "./sql_errors.ts";
-import type { BridgeArgument } from "./statement.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import { BRIDGE_OPERATIONS } from "./functions.ts";
+import { type BridgeArgument, toSqlError } from "./statement.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */
 const ANSWERS: Readonly<Record<string, unknown>> = {

@@ -6,24 +6,24 @@ import {
   randomBelow,
   systemClock,
 } from "../../base/mod.ts";
-import {
-  apiRoutes,
-  createWatchHub,
-  type NodeContext,
-} from "../../server/api/mod.ts";
+import { apiRoutes } from "../../server/all_routes.ts";
+import type { NodeContext } from "../../server/context.ts";
+import { createWatchHub } from "../../server/kv/watch.ts";
+import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
+import { HttpListener } from "../../server/platform/http/listener.ts";
 import {
   BODY_TIMEOUT_MS,
-  createHttpRouteTable,
   createRequestHandler,
-  HTTP_LISTENER_LIMITS,
-  HttpListener,
+  type RequestHandlerOptions,
+} from "../../server/platform/http/request_handler.ts";
+import {
+  createHttpRouteTable,
   type HttpRouteTable,
   type JsonSchema,
-  type RequestHandlerOptions,
   type Route,
   type RouteRequest,
-} from "../../server/http/mod.ts";
-import { createAuditLog } from "../../server/observe/mod.ts";
+} from "../../server/platform/http/route.ts";
+import { createAuditLog } from "../../server/platform/observe/audit.ts";
 import { schemaViolations } from "../kits/server/api/schema_kit.ts";
 import {
   fuzzInputOf,

@@ -1,26 +1,20 @@
-import { createHmac } from "node:crypto";
-import { createHash, pbkdf2Sync } from "node:crypto";
-import { freePort } from "../kits/base/ports.ts";
+import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
 import { type Random, randomBelow, systemClock } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
-import {
-  createActivityRecorder,
-  createAuditLog,
-} from "../../server/observe/mod.ts";
-import { Problem } from "../../server/request/mod.ts";
+import { Problem } from "../../server/platform/http/problem.ts";
+import { createAuditLog } from "../../server/platform/observe/audit.ts";
+import { createActivityRecorder } from "../../server/platform/observe/event_journal.ts";
+import { type BridgeUser, scramKeys } from "../../server/sql/authentication.ts";
+import { startBridge } from "../../server/sql/bridge.ts";
 import {
   ClientProtocolError,
   createClientConnection,
 } from "../../server/sql/client_connection.ts";
-import {
-  type BridgeContext,
-  type BridgeUser,
-  scramKeys,
-  startBridge,
-  startHealthMonitor,
-} from "../../server/sql/mod.ts";
+import type { BridgeContext } from "../../server/sql/context.ts";
+import { startHealthMonitor } from "../../server/sql/health.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
+import { freePort } from "../kits/base/ports.ts";
 import {
   protocolMessage,
   startupPacket,

@@ -1,19 +1,19 @@
 import { systemClock } from "../../base/mod.ts";
+import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
 import {
   createMemoryLogStore,
   createMemoryNetwork,
   createRaftServer,
 } from "../../raft/mod.ts";
-import type { NodeContext } from "../../server/api/mod.ts";
+import type { NodeContext } from "../../server/context.ts";
+import { createClusterMonitor } from "../../server/health/monitor.ts";
+import { Problem } from "../../server/platform/http/problem.ts";
 import {
   createActivityRecorder,
   createEventJournal,
-  createLogLevelControl,
-} from "../../server/observe/mod.ts";
-import { createClusterMonitor } from "../../server/overview/mod.ts";
-import { Problem } from "../../server/request/mod.ts";
-import { createNodeMachine } from "../../server/state/mod.ts";
-import { bootstrapServers } from "../../examples/bootstrap_servers.ts";
+} from "../../server/platform/observe/event_journal.ts";
+import { createLogLevelControl } from "../../server/platform/observe/logger.ts";
+import { createNodeMachine } from "../../server/platform/state/machine.ts";
 
 /** An in-memory single-node cluster without PostgreSQL. Requests complete immediately. */
 export interface MemoryNode extends AsyncDisposable {

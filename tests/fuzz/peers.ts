@@ -6,42 +6,38 @@ import {
   seededRandom,
   systemClock,
 } from "../../base/mod.ts";
-import { createAuthenticator } from "../../raft/http/auth.ts";
-import { encodeFrames } from "../../raft/http/encode.ts";
+import { RaftError, type RaftServer } from "../../raft/mod.ts";
+import {
+  createFrameDecoder,
+  decodeChunk,
+  encodeFrames,
+} from "../../raft/transport/codec.ts";
 import {
   type Frame,
   FRAME_HEADER_BYTES,
   FrameError,
   MESSAGE_KINDS,
-} from "../../raft/http/frame.ts";
-import {
-  createFrameDecoder,
-  decodeChunk,
-} from "../../raft/http/frame_decoder.ts";
-import {
-  createHttpTransport,
-  createStreamConnection,
-  DEFAULT_LIMITS,
-  type HttpTransport,
-} from "../../raft/http/mod.ts";
+} from "../../raft/transport/frame.ts";
 import {
   CALL_PATH,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
+  createAuthenticator,
+  createHttpTransport,
+  createStreamConnection,
+  DEFAULT_LIMITS,
   DOWNLOAD_PATH,
+  type HttpTransport,
   MESSAGE_PATH,
   PROOF_HEADER,
   RESPONDER_HEADERS,
   signedRequestOf,
   STREAM_PATH,
-} from "../../raft/http/peer_protocol.ts";
-import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import type { HttpListenerStats } from "../../server/http/mod.ts";
-import {
-  createCallHandler,
-  createMembership,
-  createPeerDialer,
-} from "../../server/peers/mod.ts";
+} from "../../raft/transport/mod.ts";
+import { createCallHandler } from "../../server/members/peer_calls.ts";
+import type { HttpListenerStats } from "../../server/platform/http/connection_table.ts";
+import { createPeerDialer } from "../../server/platform/peers/dialer.ts";
+import { createMembership } from "../../server/platform/peers/relay.ts";
 import { sampleMessage } from "../kits/raft/http/sample_messages_kit.ts";
 import {
   fuzzInputOf,

@@ -1,17 +1,21 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
-import type { Router } from "../../server/router/mod.ts";
+import type { Router } from "../../server/router/router.ts";
 import {
   type BackendParser,
   createBackendParser,
+  parseBackendMessages,
+} from "../../server/router/wire/backend_parser.ts";
+import {
   createFrontendParser,
+  parseFrontendMessages,
+} from "../../server/router/wire/frontend_parser.ts";
+import {
   encodeClientRefusal,
   MAX_STARTUP_BYTES,
-  parseBackendMessages,
   parseFirstPacket,
-  parseFrontendMessages,
   readLogin,
   readProxyHeader,
-} from "../../server/router/wire/mod.ts";
+} from "../../server/router/wire/startup.ts";
 import {
   cancelPacket,
   GREETING_BYTES,

@@ -7,11 +7,11 @@
  * @module
  */
 import { basename, dirname, join } from "node:path";
+import { REPOSITORY_ROOT } from "../kits/repository.ts";
 import { type Program, runProgram } from "../tools/programs.ts";
 import { clusterJob, listFiles } from "../tools/runner/groups.ts";
 import { longNameOf } from "../tools/runner/report.ts";
 import { runJobs } from "../tools/runner/run.ts";
-import { REPOSITORY_ROOT } from "../kits/repository.ts";
 
 const PROGRAMS: ReadonlyMap<string, Program> = new Map([
   ["chaos", ["faults of all kinds on the stand, as root", "./chaos/main.ts"]],

@@ -6,9 +6,9 @@
  */
 import { randomBelow, systemRandom } from "../../base/mod.ts";
 import { runArchiveSimulator } from "./archive/mod.ts";
-import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
 import { runPlanted } from "./planted/mod.ts";
+import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 
 /** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
 const SIMULATORS = [

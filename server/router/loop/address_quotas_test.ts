@@ -1,11 +1,12 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import {
   ADDRESS_QUOTAS_BYTES,
+  CANCEL_KEYS_BYTES,
   MAX_ADDRESS_CANCELS_PER_S,
   MAX_UNKNOWN_CANCELS_PER_S,
   openAddressQuotas,
-} from "./address_quotas.ts";
-import { CANCEL_KEYS_BYTES, openCancelKeyFilter } from "./cancel_keys.ts";
+  openCancelKeyFilter,
+} from "./shared_state.ts";
 
 Deno.test("an address has the same place in all threads, and a network of 64 bits has one", () => {
   const memory = new SharedArrayBuffer(ADDRESS_QUOTAS_BYTES);

@@ -1,21 +1,20 @@
 import { CANCEL_REQUEST } from "../../../pg/protocol/mod.ts";
-import { isCancellingRole, type RoutingTarget } from "../routes/mod.ts";
+import { isCancellingRole, type RoutingTarget } from "../route_table.ts";
 import {
   bytesOfRawText,
-  formatCancelKey,
   rawInteger,
   rawIntegerAt,
   type RawText,
   rawTextOf,
-} from "../wire/mod.ts";
-import { cancelHeldRequest } from "./held_cancel.ts";
+} from "../wire/framing.ts";
+import { formatCancelKey } from "../wire/startup.ts";
 import type {
   CancelLookupResult,
   CancelRequest,
   CancelVerdict,
 } from "./messages.ts";
-import { POLL_EVENT } from "./poller.ts";
 import { HANGUP_ONLY } from "./relay.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   addEndpoint,
   type CancelConnection,
@@ -28,6 +27,7 @@ import {
   setPollInterest,
 } from "./state.ts";
 import {
+  cancelHeldRequest,
   hasUnansweredRequest,
   outcomeHint,
   terminateSession,

@@ -3,26 +3,26 @@ import {
   openFileLimit,
   shareFiles,
 } from "../../../base/mod.ts";
+import { createBackendParser } from "../wire/backend_parser.ts";
+import { rawIntegerAt, rawTextOf } from "../wire/framing.ts";
 import {
-  createBackendParser,
   createFrontendParser,
-  parseFirstPacket,
   parseFrontendMessages,
-  rawIntegerAt,
-  rawTextOf,
+} from "../wire/frontend_parser.ts";
+import {
+  parseFirstPacket,
   readClientHello,
   readLogin,
   readProxyHeader,
-} from "../wire/mod.ts";
+} from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup } from "./connecting.ts";
 import { onHeldClientEvents } from "./holding.ts";
-import { POLL_EVENT } from "./poller.ts";
-import { setReadAfter } from "./read_after.ts";
 import { refuseClient, sendPendingRefusal } from "./refusing.ts";
-import { onClientEvents } from "./relay.ts";
+import { onClientEvents, setReadAfter } from "./relay.ts";
 import { onScriptEvents, TAKES_TLS } from "./script_runner.ts";
 import type { HandedClient } from "./shared_state.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   addEndpoint,
   closeRouterSession,

@@ -1,18 +1,11 @@
 import { messageOf, present } from "../../../base/mod.ts";
-import type { RoutingTarget } from "../routes/mod.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/mod.ts";
-import {
-  bytesOfRawText,
-  type Login,
-  type RawText,
-  rawTextOf,
-  withStartupParameter,
-} from "../wire/mod.ts";
+import type { RoutingTarget } from "../route_table.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
+import { bytesOfRawText, type RawText, rawTextOf } from "../wire/framing.ts";
+import { type Login, withStartupParameter } from "../wire/startup.ts";
 import { endIfPidIsStale } from "./cancels.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
-import { claimLoginSlot } from "./logins.ts";
-import { POLL_EVENT } from "./poller.ts";
 import { refuseClient, REFUSES_ENCRYPTION } from "./refusing.ts";
 import { HANGUP_ONLY, onServerEvents, startRelay } from "./relay.ts";
 import {
@@ -21,6 +14,7 @@ import {
   requestTls,
   runSessionScript,
 } from "./script_runner.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   addEndpoint,
   closeRouterSession,
@@ -36,8 +30,12 @@ import {
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { chooseTarget } from "./targets.ts";
-import { outcomeHint, terminateSession } from "./termination.ts";
+import { chooseTarget } from "./stats.ts";
+import {
+  claimLoginSlot,
+  outcomeHint,
+  terminateSession,
+} from "./termination.ts";
 import { beginLogin } from "./tls_login.ts";
 
 /** The delay before an unreachable node is tried again. */

@@ -10,8 +10,8 @@ import {
   mayTrustClient,
   parseHba,
   type ProxiedLogin,
-} from "../../../pg/hba/mod.ts";
-import type { Login } from "../wire/mod.ts";
+} from "../../../pg/protocol/mod.ts";
+import type { Login } from "../wire/startup.ts";
 
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {

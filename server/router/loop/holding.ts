@@ -1,24 +1,20 @@
 import { present } from "../../../base/mod.ts";
-import { isCancellingRole } from "../routes/mod.ts";
+import { isCancellingRole } from "../route_table.ts";
+import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
 import {
-  filledFilesOf,
   inspectSession,
-  MoveObstacle,
-  type RouterScript,
   type SessionSnapshot,
-  unloggedObstacle,
-} from "../scripts/mod.ts";
+} from "../scripts/inspect_session.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
+import { encodeRawMessage, type RawText } from "../wire/framing.ts";
 import {
-  encodeRawMessage,
   isConversationIdle,
-  lowerAscii,
-  type RawText,
   unnamedStatementOf,
-} from "../wire/mod.ts";
-import { skipCancelledRequest } from "./held_cancel.ts";
-import { POLL_EVENT } from "./poller.ts";
+} from "../wire/frontend_parser.ts";
+import { lowerAscii } from "../wire/hidden_state.ts";
 import { HANGUP_ONLY, resumeRelay } from "./relay.ts";
 import { openSocketLine, runSessionScript } from "./script_runner.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   disconnectServer,
   type InspectionRound,
@@ -27,7 +23,11 @@ import {
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { outcomeHint, terminateSession } from "./termination.ts";
+import {
+  outcomeHint,
+  skipCancelledRequest,
+  terminateSession,
+} from "./termination.ts";
 
 const SEED_OPTION = /\bseed[=\0]/i;
 

@@ -4,19 +4,23 @@ import {
   openFileLimit,
   shareFiles,
 } from "../../../base/mod.ts";
-import type { RoutingTable } from "../routes/mod.ts";
+import type { RoutingTable } from "../route_table.ts";
 import {
   adoptCancel,
   applyCancelLookup,
   applyCancelVerdict,
+  closeCancelConnection,
   dropOldCancels,
 } from "./cancels.ts";
 import {
   MAX_CLIENTS_IN_STARTUP,
   startClientSession,
 } from "./client_startup.ts";
-import { endOldSessions, retryWaitingSessions } from "./connecting.ts";
-import type { Libc } from "./libc.ts";
+import {
+  endOldSessions,
+  failConnect,
+  retryWaitingSessions,
+} from "./connecting.ts";
 import {
   type ListeningPorts,
   type LoopSettings,
@@ -33,18 +37,27 @@ import {
   watchIntervalMs,
   watchSessions,
 } from "./planned_stop.ts";
-import { POLL_EVENT } from "./poller.ts";
-import { restoreParkedSessions } from "./restoring.ts";
+import { refuseAfterWait, refuseClient } from "./refusing.ts";
+import {
+  giveUpParkedSession,
+  restoreParkedSessions,
+  returnReaders,
+} from "./restoring.ts";
+import { resumeScript } from "./script_runner.ts";
 import type { HandedClient } from "./shared_state.ts";
+import { type Libc, POLL_EVENT } from "./sockets.ts";
 import {
   closeRouterSession,
   createRouterLoop,
+  type Endpoint,
   logRateLimited,
   type LoopIdentity,
+  releaseLoginSlot,
   type RouterLoop,
+  type RouterSession,
 } from "./state.ts";
 import { collectLoopStats, findClients } from "./stats.ts";
-import { sweepSessions } from "./sweep.ts";
+import { isSilentLogin, terminateSession } from "./termination.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
@@ -57,7 +70,7 @@ const PAUSE_MS = 100;
 const CLIENTS_PER_LOOP = 4;
 
 /** The wake-up descriptors and the command queue of a loop. */
-export interface LoopInbox {
+interface LoopInbox {
   /** An eventfd that counts commands. */
   readonly wakeFd: number;
   /** An eventfd that counts clients handed to this loop. */
@@ -368,4 +381,73 @@ function listenAgain(loop: RouterLoop): void {
       reason: messageOf(error),
     });
   }
+}
+
+/** Enforces all timeouts and retries the waiting sessions. */
+function sweepSessions(loop: RouterLoop, passedMs: number): void {
+  loop.isCalm = loop.cancelConnections.size === 0;
+  for (const session of [...loop.sessions]) {
+    if (session.hasLogin) loop.isCalm = false;
+    if (!session.hasLogin || !isSilentLogin(loop, session, passedMs)) {
+      sweepSession(loop, session);
+    } else {
+      loop.counters.refused.startup_timeout += 1;
+      closeRouterSession(loop, session);
+      logRateLimited(loop, "info", "The router closed a session", {
+        client: session.from,
+        detail: "it did not go on with its login while others waited",
+      });
+    }
+  }
+  for (const connection of [...loop.cancelConnections]) {
+    if (connection.deadlineMs <= loop.nowMs) {
+      closeCancelConnection(loop, connection);
+    }
+  }
+  retryWaitingSessions(loop);
+  returnReaders(loop);
+}
+
+function sweepSession(loop: RouterLoop, session: RouterSession): void {
+  const { nowMs, settings } = loop;
+  if (session.stage === "open") {
+    if (session.deadlineMs <= nowMs) releaseLoginSlot(loop, session);
+    if (isStalled(loop, session)) terminateSession(loop, session, "stalled");
+    else if (
+      settings.idleTimeoutMs > 0 &&
+      nowMs - session.lastTrafficMs >= settings.idleTimeoutMs
+    ) terminateSession(loop, session, "idle");
+    return;
+  }
+  loop.isCalm = false;
+  if (session.deadlineMs > nowMs) return;
+  if (session.script) return resumeScript(loop, session, "it took too long");
+  switch (session.stage) {
+    case "parked":
+      return giveUpParkedSession(loop, session);
+    case "opening":
+      // A client that sent nothing is taken for a load balancer's health check and gets no error.
+      if (session.held.length > 0) {
+        return refuseClient(loop, session, "startup_timeout");
+      }
+      loop.counters.refused.startup_timeout += 1;
+      return closeRouterSession(loop, session);
+    case "waiting":
+      return refuseAfterWait(loop, session);
+    case "connecting":
+      return failConnect(loop, session);
+    default:
+      return closeRouterSession(loop, session);
+  }
+}
+
+function isStalled(
+  loop: RouterLoop,
+  { client, server }: RouterSession,
+): boolean {
+  const { stallTimeoutMs } = loop.settings;
+  if (stallTimeoutMs === 0) return false;
+  const isStuck = (end: Endpoint): boolean =>
+    end.pending !== null && loop.nowMs - end.lastWriteMs >= stallTimeoutMs;
+  return isStuck(client) || (server !== null && isStuck(server));
 }

@@ -1,8 +1,8 @@
 import { formatHostPort, type HostPort, type Lsn } from "../../../base/mod.ts";
 import type { MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
-import type { RoutingTable, RoutingTarget } from "../routes/mod.ts";
-import type { PasswordProof } from "../scripts/mod.ts";
+import type { RoutingTable, RoutingTarget } from "../route_table.ts";
+import type { PasswordProof } from "../scripts/scram.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
 import type { RouterCertificates } from "./tls_sockets.ts";
 

@@ -1,6 +1,6 @@
-import type { RoutingTable } from "../routes/mod.ts";
-import { MoveObstacle } from "../scripts/mod.ts";
-import { hasSentWholeRequests } from "../wire/mod.ts";
+import type { RoutingTable } from "../route_table.ts";
+import { MoveObstacle } from "../scripts/line.ts";
+import { hasSentWholeRequests } from "../wire/frontend_parser.ts";
 import {
   beginInspection,
   holdSession,
@@ -15,7 +15,7 @@ import {
   type SessionSurvey,
   type StopProgress,
 } from "./messages.ts";
-import { POLL_EVENT } from "./poller.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   type InspectionRound,
   isHolding,

@@ -1,12 +1,12 @@
-import type { RouterScript } from "../scripts/mod.ts";
+import type { RouterScript } from "../scripts/line.ts";
 import {
   type ClientRefusal,
   encodeClientRefusal,
   parseFirstPacket,
-} from "../wire/mod.ts";
+} from "../wire/startup.ts";
 import type { ClientRefusalReason } from "./messages.ts";
-import { POLL_EVENT } from "./poller.ts";
 import { handshakeTls, runSessionScript } from "./script_runner.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   closeRouterSession,
   leaveWaitingRoom,
@@ -15,7 +15,7 @@ import {
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { hasRouteLease } from "./targets.ts";
+import { hasRouteLease } from "./stats.ts";
 
 /** A server's answer to a request for encryption that it declines. */
 export const REFUSES_ENCRYPTION: number = "N".charCodeAt(0);

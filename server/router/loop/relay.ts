@@ -1,29 +1,43 @@
-import { present } from "../../../base/mod.ts";
+import { parseLsn, present } from "../../../base/mod.ts";
+import { isCancellingRole } from "../route_table.ts";
+import { STALE_STATEMENT } from "../scripts/inspect_session.ts";
+import { parseBackendMessages } from "../wire/backend_parser.ts";
 import {
   bytesOfRawText,
-  discountCopySyncs,
-  isConversationIdle,
-  parseBackendMessages,
-  parseFrontendMessages,
+  encodeRawMessage,
+  rawIntegerAt,
   type RawText,
   rawTextOf,
-} from "../wire/mod.ts";
-import { skipCancelledRequest } from "./held_cancel.ts";
-import { trackLogin } from "./logins.ts";
-import { amendErrors, checkStatementNotes } from "./lost_state.ts";
-import { POLL_EVENT } from "./poller.ts";
-import { gateStatement } from "./read_after.ts";
+} from "../wire/framing.ts";
 import {
+  discountCopySyncs,
+  isConversationIdle,
+  parseFrontendMessages,
+} from "../wire/frontend_parser.ts";
+import {
+  READ_AFTER_SETTING,
+  type StatementNotes,
+} from "../wire/hidden_state.ts";
+import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
+import { POLL_EVENT } from "./sockets.ts";
+import {
+  askMainThread,
   closeRouterSession,
   type Endpoint,
   type RouterLoop,
   type RouterSession,
   setPollInterest,
 } from "./state.ts";
-import { terminateSession } from "./termination.ts";
+import {
+  skipCancelledRequest,
+  terminateSession,
+  trackLogin,
+} from "./termination.ts";
 
 /** The epoll interest for a connection that is not being read: only its closing. */
 export const HANGUP_ONLY: number = POLL_EVENT.peerEnded;
+/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
+const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 
 /** Starts relaying in both directions. */
 export function startRelay(
@@ -284,4 +298,136 @@ function flush(
   setPollInterest(loop, to, to.interest & ~POLL_EVENT.writable);
   if (from.hasEnded) endWriting(loop, session, from, to);
   else setPollInterest(loop, from, from.interest | POLL_EVENT.readable);
+}
+
+// A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
+// clients never notice. This is what happens when one does.
+
+/** Drivers know this error by its code and routine, and prepare the statement again. */
+const STALE_PLAN = encodeRawMessage({
+  type: "E",
+  body: "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
+    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
+});
+
+/** Ends a moved session that asks for a sequence's value. */
+const LOST_SEQUENCE_VALUE: ClientRefusal = {
+  code: "57P01",
+  message:
+    "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
+  hint: "Connect again. Earlier statements have had their effect.",
+};
+
+/**
+ * Amends the errors in a moved session's answer.
+ *
+ * @param text What the server has sent.
+ * @param errors The offsets of its errors.
+ * @returns What the client gets, and whether the session must end after that.
+ */
+function amendErrors(
+  text: RawText,
+  errors: readonly number[],
+): { text: RawText; isLost: boolean } {
+  let [amended, copied] = ["", 0];
+  for (const start of errors) {
+    const end = start + 1 + rawIntegerAt(text, start + 1);
+    const error = text.slice(start, end);
+    if (NO_SEQUENCE_VALUE.test(error)) {
+      const fatal = rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE));
+      return {
+        text: amended + text.slice(copied, start) + fatal,
+        isLost: true,
+      };
+    }
+    if (!error.includes(STALE_STATEMENT)) continue;
+    amended += text.slice(copied, start) + STALE_PLAN;
+    copied = end;
+  }
+  return { text: amended + text.slice(copied), isLost: false };
+}
+
+/** Acts on what a client's statement has just said, before a server gets it. */
+function checkStatementNotes(
+  loop: RouterLoop,
+  session: RouterSession,
+  notes: StatementNotes,
+): void {
+  const user = session.readable?.login?.user ?? "";
+  const { readsSequence, catchesErrors, cancelsByPid } = notes;
+  notes.readsSequence = notes.catchesErrors = notes.cancelsByPid = false;
+  // A procedure may catch the error, so nothing would show that the value is gone.
+  if (
+    readsSequence && session.readable?.backendKey ||
+    catchesErrors && session.readable?.mayMissSequence
+  ) {
+    return terminateSession(loop, session, "lost_state", LOST_SEQUENCE_VALUE);
+  }
+  if (
+    !cancelsByPid || loop.reportedRoles.has(user) ||
+    isCancellingRole(loop.table, user)
+  ) return;
+  loop.reportedRoles.add(user);
+  askMainThread(
+    loop,
+    { kind: "cancelling_role", user },
+    () => loop.reportedRoles.delete(user),
+  );
+}
+
+/** Applies a client's value of `pgraft.read_after`. A wrong one ends the session, because PostgreSQL takes any. */
+export function setReadAfter(
+  loop: RouterLoop,
+  session: RouterSession,
+  given: string,
+): void {
+  if (session.portKind !== "read_only") return;
+  const word = given.toLowerCase();
+  const value = word === "default"
+    ? session.readable?.login?.readAfter?.toLowerCase() ||
+      loop.settings.readAfter
+    : word;
+  const wanted = value === "latest" ? value : parseLsn(value);
+  if (wanted === null && value !== "off") {
+    return terminateSession(loop, session, "read_after", {
+      code: "22023",
+      message: `pgraft: invalid value for parameter "${READ_AFTER_SETTING}"`,
+      hint: "Give latest, off, or a position such as 0/3000060.",
+    });
+  }
+  session.readAfter = wanted;
+}
+
+/**
+ * Whether what the client has just sent must wait until its server has replayed enough. The caller then leaves it
+ * pending for the server. The wait takes place outside the session, so it works within a transaction too.
+ */
+function gateStatement(
+  loop: RouterLoop,
+  session: RouterSession,
+): boolean {
+  const notes = session.readable?.frontend.notes;
+  if (notes && notes.readAfter !== null) {
+    setReadAfter(loop, session, notes.readAfter);
+    notes.readAfter = null;
+  }
+  const { readAfter: lsn, server, target, parser } = session;
+  if (lsn === null || !server || !target || parser?.readyCount === 0) {
+    return false;
+  }
+  const { member } = target;
+  askMainThread(loop, { kind: "replay", member, lsn }, (answer) => {
+    if (session.server !== server) return;
+    if (answer === null) {
+      return terminateSession(loop, session, "read_after", {
+        code: "57P03",
+        message:
+          `pgraft: node ${member} has not replayed in time what ${READ_AFTER_SETTING} asks for`,
+        hint: "The statement has not run. Connect again.",
+      });
+    }
+    if (lsn !== "latest") session.readAfter = null;
+    setPollInterest(loop, server, server.interest | POLL_EVENT.writable);
+  });
+  return true;
 }

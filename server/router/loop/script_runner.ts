@@ -1,14 +1,15 @@
 import { messageOf } from "../../../base/mod.ts";
 import { encodeSslRequest } from "../../../pg/protocol/mod.ts";
-import type { FindVerifier, RouterScript, ScriptLine } from "../scripts/mod.ts";
+import type { RouterScript, ScriptLine } from "../scripts/line.ts";
+import type { FindVerifier } from "../scripts/scram.ts";
 import {
   bytesOfRawText,
   rawIntegerAt,
   type RawText,
   rawTextOf,
-} from "../wire/mod.ts";
+} from "../wire/framing.ts";
 import type { LoopQuestion } from "./messages.ts";
-import { POLL_EVENT } from "./poller.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   askMainThread,
   closeRouterSession,

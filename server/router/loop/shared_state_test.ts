@@ -1,6 +1,6 @@
+import { assertEquals } from "@std/assert";
 import type { HostPort } from "../../../base/mod.ts";
 import { openSharedState } from "./shared_state.ts";
-import { assertEquals } from "@std/assert";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
 

@@ -1,5 +1,4 @@
 import { type HostPort, ipBytes, ipText } from "../../../base/mod.ts";
-import { ERRNO, type Libc } from "./libc.ts";
 
 const AF_INET = 2;
 const AF_INET6 = 10;
@@ -26,9 +25,20 @@ const KEEP_ALIVE_S = 5;
 const KEEP_ALIVE_TRIES = 3;
 const BACKLOG = 4096;
 const MAX_ADDRESS_BYTES = 28;
+const CLOCK_MONOTONIC = 1;
+const SCHED_BATCH = 3;
+const ADD = 1;
+const REMOVE = 2;
+const CHANGE = 3;
+const CLOSE_ON_EXEC = 0o2000000;
+const MAX_EVENTS = 256;
+/** struct epoll_event is packed only on x86-64. */
+const IS_PACKED = Deno.build.arch === "x86_64";
+const EVENT_WORDS = IS_PACKED ? 3 : 4;
+const FD_WORD = IS_PACKED ? 1 : 2;
 
 /** Listening on an address failed. */
-export class ListenError extends Error {
+class ListenError extends Error {
   /** Creates the error. */
   constructor(message: string) {
     super(message);
@@ -219,4 +229,172 @@ function listenAt(
   const own = new Uint8Array(MAX_ADDRESS_BYTES);
   call.getsockname(fd, own, new Uint32Array([MAX_ADDRESS_BYTES]));
   return { fd, port: decodeAddress(own).port };
+}
+
+/** The libc functions that the router calls. */
+const LIBC_SYMBOLS = {
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  listen: { parameters: ["i32", "i32"], result: "i32" },
+  accept4: { parameters: ["i32", "buffer", "buffer", "i32"], result: "i32" },
+  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  getsockname: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
+  setsockopt: {
+    parameters: ["i32", "i32", "i32", "buffer", "u32"],
+    result: "i32",
+  },
+  getsockopt: {
+    parameters: ["i32", "i32", "i32", "buffer", "buffer"],
+    result: "i32",
+  },
+  // Sizes stay below 2 GB. With 32-bit arguments the calls compile to direct ones; with 64-bit they cost ten times as
+  // much.
+  recv: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
+  shutdown: { parameters: ["i32", "i32"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  epoll_create1: { parameters: ["i32"], result: "i32" },
+  epoll_ctl: { parameters: ["i32", "i32", "i32", "buffer"], result: "i32" },
+  epoll_wait: { parameters: ["i32", "buffer", "i32", "i32"], result: "i32" },
+  eventfd: { parameters: ["u32", "i32"], result: "i32" },
+  eventfd_read: { parameters: ["i32", "buffer"], result: "i32" },
+  eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
+  clock_gettime: { parameters: ["i32", "buffer"], result: "i32" },
+  sched_setscheduler: { parameters: ["i32", "i32", "buffer"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+/** The C library as Deno opens it. */
+type LibcLibrary = Deno.DynamicLibrary<typeof LIBC_SYMBOLS>;
+
+/** The C library, opened by one thread and used by that thread. */
+export interface Libc {
+  readonly call: LibcLibrary["symbols"];
+  /** This thread's errno. */
+  errno(): number;
+  /** Monotonic time, the same in all threads and processes of the machine. */
+  nowMs(): number;
+  close(): void;
+}
+
+/** Linux errno values. */
+const ERRNO = {
+  eintr: 4,
+  eagain: 11,
+  emfile: 24,
+  enfile: 23,
+  eaddrinuse: 98,
+  einprogress: 115,
+} as const;
+
+/**
+ * Opens the C library.
+ *
+ * @returns The library. The caller closes it.
+ * @throws {Error} If it is missing: the router needs Linux with glibc.
+ */
+export function openLibc(): Libc {
+  const library = Deno.dlopen("libc.so.6", LIBC_SYMBOLS);
+  const call = library.symbols;
+  const pointer = call.__errno_location();
+  if (pointer === null) throw new Error("The C library has no errno");
+  const errno = new Deno.UnsafePointerView(pointer);
+  const time = new BigInt64Array(2);
+  const parts = new Int32Array(time.buffer);
+  return {
+    call,
+    errno: () => errno.getInt32(),
+    nowMs: () => {
+      call.clock_gettime(CLOCK_MONOTONIC, time);
+      // The low 32 bits of the seconds since boot and of the nanoseconds.
+      return (parts[0] ?? 0) * 1000 + (parts[2] ?? 0) / 1e6;
+    },
+    close: () => library.close(),
+  };
+}
+
+/**
+ * Keeps this thread from preempting the backend or client that wakes it. On busy processors it then finds several
+ * sockets ready each time, which halves its context switches. Its share of the processor stays the same.
+ */
+export function yieldToWakers({ call }: Libc): void {
+  call.sched_setscheduler(0, SCHED_BATCH, new Int32Array(1));
+}
+
+/** The epoll event flags. */
+export const POLL_EVENT = {
+  readable: 0x001,
+  writable: 0x004,
+  broken: 0x008,
+  hungUp: 0x010,
+  /** The peer has shut down writing (EPOLLRDHUP). */
+  peerEnded: 0x2000,
+} as const;
+
+/** Handles the epoll events of a socket. */
+type PollHandler = (events: number) => void;
+
+/** Waits for many sockets at once. */
+export interface Poller {
+  add(fd: number, interest: number, handler: PollHandler): void;
+  change(fd: number, interest: number): void;
+  /** Unregisters a socket. It is closed later, when no event of this iteration can refer to its descriptor. */
+  remove(fd: number): void;
+  /** Closes the removed sockets. Do not call it while events are dispatched. */
+  closeRemoved(): void;
+  /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
+  wait(timeoutMs: number, onWake: () => void): void;
+  close(): void;
+}
+
+/** Makes a poller. It calls `onClose` for each socket that it closes. */
+export function createPoller(
+  { call }: Libc,
+  onClose: (fd: number) => void,
+): Poller {
+  const epoll = call.epoll_create1(CLOSE_ON_EXEC);
+  const handlers: (PollHandler | undefined)[] = [];
+  const closing: number[] = [];
+  const one = new Int32Array(EVENT_WORDS);
+  const many = new Int32Array(EVENT_WORDS * MAX_EVENTS);
+
+  function control(operation: number, fd: number, interest: number): void {
+    one[0] = interest;
+    one[FD_WORD] = fd;
+    call.epoll_ctl(epoll, operation, fd, one);
+  }
+
+  const closeRemoved = (): void => {
+    for (const fd of closing) {
+      onClose(fd);
+      call.close(fd);
+    }
+    closing.length = 0;
+  };
+  return {
+    closeRemoved,
+    add: (fd, interest, handler) => {
+      handlers[fd] = handler;
+      control(ADD, fd, interest);
+    },
+    change: (fd, interest) => control(CHANGE, fd, interest),
+    remove: (fd) => {
+      handlers[fd] = undefined;
+      control(REMOVE, fd, 0);
+      closing.push(fd);
+    },
+    wait: (timeoutMs, onWake) => {
+      const count = call.epoll_wait(epoll, many, MAX_EVENTS, timeoutMs);
+      onWake();
+      for (let at = 0; at < count; at++) {
+        const fd = many[at * EVENT_WORDS + FD_WORD] ?? 0;
+        handlers[fd]?.(many[at * EVENT_WORDS] ?? 0);
+      }
+      closeRemoved();
+    },
+    close: () => {
+      closeRemoved();
+      call.close(epoll);
+    },
+  };
 }

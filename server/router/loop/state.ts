@@ -5,25 +5,24 @@ import {
   EMPTY_ROUTING_TABLE,
   type RoutingTable,
   type RoutingTarget,
-} from "../routes/mod.ts";
+} from "../route_table.ts";
+import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
+import type { SessionSnapshot } from "../scripts/inspect_session.ts";
 import {
-  type DatabaseMoveFacts,
   type MoveObstacle,
   type RouterScript,
   ServerRefusal,
-  type SessionCredential,
-  type SessionSnapshot,
-} from "../scripts/mod.ts";
+} from "../scripts/line.ts";
+import type { SessionCredential } from "../scripts/scram.ts";
+import type { BackendParser } from "../wire/backend_parser.ts";
 import {
-  type BackendParser,
   decodeRawText,
-  type FrontendParser,
   type MessageFraming,
   type RawText,
-  type StartupParameters,
-} from "../wire/mod.ts";
+} from "../wire/framing.ts";
+import type { FrontendParser } from "../wire/frontend_parser.ts";
+import type { StartupParameters } from "../wire/startup.ts";
 import { createHbaCheck, type HbaCheck } from "./hba_check.ts";
-import type { Libc } from "./libc.ts";
 import {
   type CancelRequest,
   CLIENT_REFUSAL_REASONS,
@@ -37,9 +36,13 @@ import {
   type StopProgress,
   type ThreadEvent,
 } from "./messages.ts";
-import { createPoller, type Poller } from "./poller.ts";
 import type { SharedState } from "./shared_state.ts";
-import { createSockets } from "./sockets.ts";
+import {
+  createPoller,
+  createSockets,
+  type Libc,
+  type Poller,
+} from "./sockets.ts";
 import {
   type RouterCertificates,
   type TlsSockets,
@@ -120,7 +123,7 @@ export interface ReadableSession {
 }
 
 /** A session on its way to another server. */
-export interface SessionMove {
+interface SessionMove {
   /** The epoch of the primary that the session leaves; 0 for a standby. */
   readonly epoch: Epoch;
   /** Whether the client has sent something, and so waits. */
@@ -247,7 +250,7 @@ export interface CancelConnection {
 }
 
 /** The counters of a loop. */
-export interface LoopCounters {
+interface LoopCounters {
   accepted: number;
   longestWaitEverMs: number;
   heldCancels: number;

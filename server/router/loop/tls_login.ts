@@ -1,17 +1,8 @@
 import { messageOf } from "../../../base/mod.ts";
-import {
-  isScramRequest,
-  relayScram,
-  type RouterScript,
-  ServerRefusal,
-} from "../scripts/mod.ts";
-import {
-  encodeClientRefusal,
-  encodeRawMessage,
-  rawIntegerAt,
-  rawTextOf,
-} from "../wire/mod.ts";
-import { POLL_EVENT } from "./poller.ts";
+import { type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { isScramRequest, relayScram } from "../scripts/log_in.ts";
+import { encodeRawMessage, rawIntegerAt, rawTextOf } from "../wire/framing.ts";
+import { encodeClientRefusal } from "../wire/startup.ts";
 import { relayText, startRelay } from "./relay.ts";
 import {
   handshakeTls,
@@ -20,6 +11,7 @@ import {
   type SocketLine,
   verifierLookup,
 } from "./script_runner.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import {
   closeRouterSession,
   type Endpoint,

@@ -5,10 +5,10 @@
  * @module
  */
 import { resetPriority } from "../../../base/mod.ts";
-import { openLibc, yieldToWakers } from "./libc.ts";
 import { runRouterLoop } from "./loop.ts";
 import type { LoopSettings, ThreadCommand, ThreadEvent } from "./messages.ts";
 import { openSharedState } from "./shared_state.ts";
+import { openLibc, yieldToWakers } from "./sockets.ts";
 
 /** The first message to a router thread. */
 export interface LoopStart {

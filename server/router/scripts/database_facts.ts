@@ -4,14 +4,13 @@
  *
  * @module
  */
+import { decodeRawText, type RawText } from "../wire/framing.ts";
 import {
   createHiddenState,
-  decodeRawText,
   noteProcedure,
   noteSettingName,
-  type RawText,
-} from "../wire/mod.ts";
-import { MoveObstacle } from "./obstacles.ts";
+} from "../wire/hidden_state.ts";
+import { MoveObstacle } from "./line.ts";
 
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
@@ -131,7 +130,7 @@ export function hasUnloggedSequence(
 }
 
 /** An unlogged table or sequence. */
-export interface UnloggedRelation {
+interface UnloggedRelation {
   /** With its schema. A sequence that belongs to a table has that table's name. */
   readonly name: string;
   /** As `DATABASE_OID/FILENODE`. */

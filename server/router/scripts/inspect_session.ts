@@ -2,13 +2,15 @@ import { type Lsn, parseLsn } from "../../../base/mod.ts";
 import {
   decodeRawText,
   encodeRawMessage,
-  type HiddenState,
   type RawMessage,
   type RawText,
+} from "../wire/framing.ts";
+import {
+  type HiddenState,
   READ_AFTER_SETTING,
   splitSql,
   splitStatements,
-} from "../wire/mod.ts";
+} from "../wire/hidden_state.ts";
 import {
   DATABASE_FACTS,
   databaseFactsOf,
@@ -22,7 +24,9 @@ import {
 } from "./database_facts.ts";
 import {
   CLOSE_OWN_STATEMENT,
+  encodeParse,
   encodeStatement,
+  MoveObstacle,
   OWN_STATEMENT,
   receiveAnswer,
   type RouterScript,
@@ -30,15 +34,28 @@ import {
   type ServerAnswer,
   SYNC_MESSAGE,
 } from "./line.ts";
-import { MoveObstacle } from "./obstacles.ts";
-import {
-  SESSION_SETTINGS,
-  type SessionSettings,
-  sessionSettingsOf,
-} from "./session_settings.ts";
+
+/** A session with more text in prepared statements does not move. */
+const MAX_STATEMENT_BYTES = 4 << 20;
+const NOT_YET_DEFINED = "55000";
+/** A constant that is read by the session's style of dates or strings. */
+const STYLED_CONSTANT = /\d|\\|null/i;
+const EQUALS_NULL = /=\s*null\b|\bnull\b[\w\s:]*=/;
+/** A constant that has got its value when the statement was prepared. */
+const TIMED_CONSTANT = /(?:^|[[({,"\d])\s*(?:now|today|tomorrow|yesterday)\b/i;
+/** They belong to a transaction, whatever their source says. */
+const OF_TRANSACTION = /^transaction_(?:isolation|read_only|deferrable)$/;
+const OF_LOGIN = /^(?:global|database|user|database user|client)$/;
+/** Later values are in the client's encoding. A role may lack the right to set what the login role has set. */
+const SET_FIRST = "client_encoding";
+const SET_LAST = ["session_authorization", "role"];
+/** The error of a stale statement's stand-in has this text. */
+export const STALE_STATEMENT = "pgraft: prepare this statement again";
+
+const SET = "select pg_catalog.set_config($1, $2, false)";
 
 /** A prepared statement of a session. */
-export interface SessionStatement {
+interface SessionStatement {
   /** `sql`: the text is a PREPARE command. `stale`: its server refuses it by now, so it is not prepared again. */
   readonly kind: "protocol" | "sql" | "stale";
   readonly name: RawText;
@@ -58,7 +75,7 @@ export interface SessionSnapshot {
 }
 
 /** What {@linkcode inspectSession} needs. */
-export interface SessionInspection {
+interface SessionInspection {
   /** What its statements have said; null for nothing. */
   readonly notes: HiddenState | null;
   /** More custom settings that it may have. */
@@ -76,14 +93,31 @@ const LIMITS = encodeStatement(`
 select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', true),
   pg_catalog.set_config('statement_timeout', '3s', true), pg_catalog.set_config('jit', 'off', true),
   pg_catalog.set_config('standard_conforming_strings', 'on', true)) is null`);
-/** A session with more text in prepared statements does not move. */
-const MAX_STATEMENT_BYTES = 4 << 20;
-const NOT_YET_DEFINED = "55000";
-/** A constant that is read by the session's style of dates or strings. */
-const STYLED_CONSTANT = /\d|\\|null/i;
-const EQUALS_NULL = /=\s*null\b|\bnull\b[\w\s:]*=/;
-/** A constant that has got its value when the statement was prepared. */
-const TIMED_CONSTANT = /(?:^|[[({,"\d])\s*(?:now|today|tomorrow|yesterday)\b/i;
+
+/** They change what a statement means or returns, so they must be equal even if a node's own file sets them. */
+const DECISIVE_SETTINGS =
+  `array_nulls backslash_quote bytea_output DateStyle default_tablespace
+  default_text_search_config default_transaction_deferrable default_transaction_isolation default_transaction_read_only
+  extra_float_digits IntervalStyle lc_monetary lc_numeric lc_time quote_all_identifiers row_security search_path
+  session_replication_role standard_conforming_strings synchronous_commit TimeZone timezone_abbreviations
+  transform_null_equals xmlbinary xmloption`.split(/\s+/);
+
+/**
+ * Lists a session's settings. $1 has the names of the custom ones, with commas. They have no source, but a reset until
+ * the end of the statement shows whether the session has set them.
+ */
+const SESSION_SETTINGS = `
+with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_settings
+  where not source ${IS} 'default' or name operator(pg_catalog.~~) '%.%' or name ${IS} any ('{${DECISIVE_SETTINGS}}'::pg_catalog.text[]))
+select 'setting', name, setting, '' from listed where source ${IS} 'session'
+union all select 'default', name, reset_val, source from listed
+union all select 'default', 'role', pg_catalog.string_agg(oid::pg_catalog.text, ' ' order by oid), 'client' from pg_catalog.pg_roles
+  where rolname ${IS} any (array[current_user, session_user])
+union all select 'custom', name, value, pg_catalog.set_config(name, null, true) from (
+  select name, pg_catalog.current_setting(name, true) as value
+    from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as one (name)
+    where not exists (select from listed where pg_catalog.lower(listed.name) ${IS} one.name) offset 0
+  ) as custom where value is not null`;
 
 const STATE = `/* the router inspects this idle session */${SESSION_SETTINGS}
 union all select 'setting', name, pg_catalog.current_setting(name), ''
@@ -103,7 +137,7 @@ union all select 'position', ${FUNCTIONS_VERSION}, case when pg_catalog.pg_is_in
   else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`;
 
 /** Whether an error says that a statement no longer fits the schema, and not that the server is in trouble. */
-export function isStaleStatementError(code: string): boolean {
+function isStaleStatementError(code: string): boolean {
   return /^(?:0A|22|3F|42)/.test(code);
 }
 
@@ -241,4 +275,132 @@ export function* inspectSession(
     statements[at] = { ...stale, kind: "stale" };
   }
   return { facts, names, settings, statements, lsn };
+}
+
+/** A session's settings. */
+interface SessionSettings {
+  /** Those that it has set itself, in the order in which they must be set. */
+  readonly own: readonly (readonly [name: RawText, value: RawText])[];
+  /** The value and the default of each custom setting. */
+  readonly custom: ReadonlyMap<RawText, readonly [RawText, RawText]>;
+  /** The defaults that come from its role, database or startup packet, and the decisive ones. */
+  readonly defaults: ReadonlyMap<RawText, RawText>;
+  /** The settings of loaded libraries that have been given a value. Without the library they are custom settings. */
+  readonly ofLibraries: ReadonlySet<RawText>;
+}
+
+/** Reads the rows of {@linkcode SESSION_SETTINGS}, and skips all others. */
+function sessionSettingsOf(
+  rows: readonly (readonly RawText[])[],
+): SessionSettings {
+  const own: [RawText, RawText][] = [];
+  const custom = new Map<RawText, [RawText, RawText]>();
+  const defaults = new Map<RawText, RawText>();
+  const ofLibraries = new Set<RawText>();
+  for (const [kind, name = "", value = "", extra = ""] of rows) {
+    if (OF_TRANSACTION.test(name)) continue;
+    // An empty setting differs from a missing one, which is null.
+    if (
+      kind === "setting" || kind === "custom" && (value !== extra || !value)
+    ) {
+      own.push([name, value]);
+    }
+    if (kind === "custom") custom.set(name, [value, extra]);
+    if (kind !== "default") continue;
+    if (name.includes(".")) {
+      if (extra !== "default") ofLibraries.add(name.toLowerCase());
+    } else if (OF_LOGIN.test(extra) || DECISIVE_SETTINGS.includes(name)) {
+      defaults.set(name, value);
+    }
+  }
+  const rank = ([name]: [RawText, RawText]): number =>
+    name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
+  own.sort((one, other) => rank(one) - rank(other));
+  return { own, custom, defaults, ofLibraries };
+}
+
+/** Returns the names of the settings in which a rebuilt session differs from the former one. */
+function differingSettings(
+  former: SessionSettings,
+  rebuilt: SessionSettings,
+): RawText[] {
+  return (["custom", "defaults"] as const).flatMap((kind) =>
+    [...new Set([...former[kind].keys(), ...rebuilt[kind].keys()])].filter((
+      name,
+    ) =>
+      !former.ofLibraries.has(name) && !rebuilt.ofLibraries.has(name) &&
+      JSON.stringify(former[kind].get(name)) !==
+        JSON.stringify(rebuilt[kind].get(name))
+    )
+  );
+}
+
+/** A stale statement keeps its name, which the client may still deallocate, and fails whenever it is executed. */
+function encodePrepare({ kind, name, text, types }: SessionStatement): RawText {
+  const standIn =
+    `select '${STALE_STATEMENT}'::pg_catalog.text::pg_catalog.int4`;
+  const message = kind === "sql"
+    ? encodeStatement(text)
+    : encodeParse(name, kind === "stale" ? standIn : text, types);
+  return message + SYNC_MESSAGE + (kind === "sql" ? CLOSE_OWN_STATEMENT : "");
+}
+
+/** What {@linkcode rebuildSession} needs. */
+interface SessionRebuild {
+  readonly snapshot: SessionSnapshot;
+  /** The body of the client's last Parse without a name; empty for none. */
+  readonly unnamed: RawText;
+  /** A setting that the router itself decides on this server, so that it is neither set nor compared. */
+  readonly exempt: string | null;
+  /** Receives parameter changes. */
+  readonly onOther: (message: RawMessage) => void;
+}
+
+/**
+ * Sets up a new session like an earlier one, and checks that its settings are the same. It runs no statement of the
+ * client: it only prepares them.
+ *
+ * @returns Why the new session is not like the earlier one; null if it is.
+ * @throws {ServerRefusal} If the server refuses a setting.
+ */
+export function* rebuildSession(
+  server: ScriptLine,
+  { snapshot: { settings, statements, names }, unnamed, exempt, onOther }:
+    SessionRebuild,
+): RouterScript<MoveObstacle | null> {
+  const own = settings.own.filter(([name]) => name !== exempt);
+  yield* server.send([
+    ...own.map((setting) => encodeStatement(SET, setting)),
+    SYNC_MESSAGE,
+    ...statements.map(encodePrepare),
+    ...unnamed === ""
+      ? []
+      : [encodeRawMessage({ type: "P", body: unnamed }), SYNC_MESSAGE],
+    CLOSE_OWN_STATEMENT,
+    encodeStatement(SESSION_SETTINGS, [names]),
+    SYNC_MESSAGE,
+  ].join(""));
+  const { error } = yield* receiveAnswer(server, onOther);
+  if (error) throw error;
+  // The former server does not check a statement without a result until it is executed.
+  const stale: SessionStatement[] = [];
+  for (const statement of statements) {
+    const { error } = yield* receiveAnswer(server, onOther);
+    if (error && !isStaleStatementError(error.code)) throw error;
+    if (error) stale.push({ ...statement, kind: "stale" });
+  }
+  // An error is ignored: the earlier server may have refused that statement too, or its table is gone since.
+  if (unnamed !== "") yield* receiveAnswer(server, onOther);
+  const rebuilt = yield* receiveAnswer(server, onOther);
+  if (rebuilt.error) throw rebuilt.error;
+  for (const statement of stale) {
+    yield* server.send(encodePrepare(statement));
+    const { error } = yield* receiveAnswer(server, onOther);
+    if (error) throw error;
+  }
+  const others = differingSettings(settings, sessionSettingsOf(rebuilt.rows))
+    .filter((name) => name !== exempt);
+  return others.length === 0
+    ? null
+    : new MoveObstacle("defaults", decodeRawText(others.join(", ")));
 }

@@ -6,8 +6,17 @@ import {
   rawIntegerAt,
   type RawText,
   rawTextOf,
-} from "../wire/mod.ts";
+} from "../wire/framing.ts";
 import { type RouterScript, type ScriptLine, ServerRefusal } from "./line.ts";
+
+/** The mechanism without channel binding, and the one with it (RFC 7677, RFC 5929). */
+export const SCRAM = { plain: "SCRAM-SHA-256", plus: "SCRAM-SHA-256-PLUS" };
+/** The start of a client's first message if it uses channel binding. */
+export const BINDING_HEADER = "p=tls-server-end-point,,";
+
+const NONCE_BYTES = 18;
+const NONE: SessionCredential = { kind: "none" };
+const OTHER: SessionCredential = { kind: "other" };
 
 /** The codes of PostgreSQL's authentication messages. */
 export const AUTHENTICATION_CODE = {
@@ -19,13 +28,6 @@ export const AUTHENTICATION_CODE = {
   saslFinal: 12,
 } as const;
 
-/** The mechanism without channel binding, and the one with it (RFC 7677, RFC 5929). */
-export const SCRAM = { plain: "SCRAM-SHA-256", plus: "SCRAM-SHA-256-PLUS" };
-/** The start of a client's first message if it uses channel binding. */
-export const BINDING_HEADER = "p=tls-server-end-point,,";
-
-const NONCE_BYTES = 18;
-
 /** What a client has sent to prove its password. With the role's verifier it gives the client's key. */
 export interface ScramProof {
   readonly kind: "scram";
@@ -36,13 +38,13 @@ export interface ScramProof {
 }
 
 /** The keys with which a role logs in, and with which a server shows that it knows the role. */
-export interface ScramLoginKeys {
+interface ScramLoginKeys {
   readonly clientKey: Uint8Array;
   readonly serverKey: Uint8Array;
 }
 
 /** An exchange with a server that has sent its challenge. */
-export interface ScramChallenge {
+interface ScramChallenge {
   readonly clientFirst: RawText;
   readonly serverFirst: RawText;
   /** The header of the first message, and the hash of the server's certificate if that is bound. */
@@ -61,7 +63,7 @@ export function createScramNonce(): string {
 }
 
 /** Signs the text of an exchange. */
-export function signScram(key: Uint8Array, authMessage: RawText): Uint8Array {
+function signScram(key: Uint8Array, authMessage: RawText): Uint8Array {
   return createHmac("sha256", key).update(bytesOfRawText(authMessage)).digest();
 }
 
@@ -178,4 +180,64 @@ export function serverFinalOf(
   authMessage: RawText,
 ): RawText {
   return `v=${btoa(rawTextOf(signScram(serverKey, authMessage)))}`;
+}
+
+/** What a client has shown at its login. The router has nothing else with which to log in for it again. */
+export type SessionCredential =
+  /** The server asked for nothing. */
+  | { readonly kind: "none" }
+  | { readonly kind: "password"; readonly message: RawText }
+  | { readonly kind: "md5"; readonly salt: RawText; readonly message: RawText }
+  | ScramProof
+  /** Such as GSSAPI or OAuth. */
+  | { readonly kind: "other" };
+
+/** A client's answer to a challenge, which only somebody who knows the password can give. */
+export type PasswordProof = Extract<
+  SessionCredential,
+  { kind: "md5" | "scram" }
+>;
+
+/** Finds the stored password of the session's role, if the proof is one of that password. */
+export type FindVerifier = (
+  proof: PasswordProof,
+) => RouterScript<string | null>;
+
+/** What a client answers to a challenge for an MD5 password. */
+export function md5Response(verifier: string, salt: RawText): RawText {
+  const salted = bytesOfRawText(verifier.slice("md5".length) + salt);
+  return `md5${createHash("md5").update(salted).digest("hex")}\0`;
+}
+
+/** Whether a proof shows the password of which a verifier was made. */
+export function isProofOf(proof: PasswordProof, verifier: string): boolean {
+  return proof.kind === "scram"
+    ? recoverScramKeys(proof, verifier) !== null
+    : verifier.startsWith("md5") &&
+      md5Response(verifier, proof.salt) === proof.message;
+}
+
+/**
+ * Reads the credential from a login that the router has relayed.
+ *
+ * @param challenges The bodies of the server's authentication messages.
+ * @param responses The bodies of the client's password messages.
+ */
+export function credentialOf(
+  [request = "", serverFirst = ""]: readonly RawText[],
+  [message = "", clientFinal = ""]: readonly RawText[],
+): SessionCredential {
+  const code = rawIntegerAt(request, 0);
+  if (code === AUTHENTICATION_CODE.ok) return NONE;
+  if (message === "") return OTHER;
+  if (code === AUTHENTICATION_CODE.password) {
+    return { kind: "password", message };
+  }
+  if (code === AUTHENTICATION_CODE.md5) {
+    return { kind: "md5", salt: request.slice(4), message };
+  }
+  const { mechanism, bare } = parseClientFirst(message);
+  return code === AUTHENTICATION_CODE.sasl && mechanism === SCRAM.plain
+    ? scramProofOf(bare, serverFirst.slice(4), clientFinal)
+    : OTHER;
 }

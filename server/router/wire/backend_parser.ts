@@ -1,5 +1,9 @@
-import { type MessageFraming, readMessageHeader } from "./framing.ts";
-import { type RawText, rawTextOf } from "./raw_text.ts";
+import {
+  type MessageFraming,
+  type RawText,
+  rawTextOf,
+  readMessageHeader,
+} from "./framing.ts";
 import { formatCancelKey } from "./startup.ts";
 
 const AUTHENTICATION = "R".charCodeAt(0);

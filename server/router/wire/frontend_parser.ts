@@ -2,17 +2,20 @@ import { type BackendParser, MAX_LOGIN_MESSAGES } from "./backend_parser.ts";
 import {
   isBetweenMessages,
   type MessageFraming,
+  rawIntegerAt,
+  type RawText,
+  rawTextOf,
   readMessageHeader,
 } from "./framing.ts";
-import { rawIntegerAt, type RawText, rawTextOf } from "./raw_text.ts";
-import { mayChangeHiddenState, noteUnsplitSql } from "./hidden_state.ts";
 import {
   createStatementNotes,
+  mayChangeHiddenState,
   noteBind,
+  noteUnsplitSql,
   noteWholeStatement,
   setsStyle,
   type StatementNotes,
-} from "./statement_notes.ts";
+} from "./hidden_state.ts";
 
 const BIND = "B".charCodeAt(0);
 const COPY_DATA = "d".charCodeAt(0);

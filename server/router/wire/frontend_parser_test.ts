@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { createBackendParser, parseBackendMessages } from "./backend_parser.ts";
+import { bytesOfRawText, encodeRawMessage, rawInteger } from "./framing.ts";
 import {
   createFrontendParser,
   discountCopySyncs,
@@ -8,7 +9,6 @@ import {
   parseFrontendMessages,
   unnamedStatementOf,
 } from "./frontend_parser.ts";
-import { bytesOfRawText, encodeRawMessage, rawInteger } from "./raw_text.ts";
 
 const PIECE_SIZES = [1, 7, 100_000];
 

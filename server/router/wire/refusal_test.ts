@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { encodeClientRefusal } from "./refusal.ts";
+import { encodeClientRefusal } from "./startup.ts";
 
 Deno.test("encodeClientRefusal() writes an error as PostgreSQL does", () => {
   const bytes = encodeClientRefusal({

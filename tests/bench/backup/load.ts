@@ -2,7 +2,7 @@ import { assert } from "@std/assert";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { present } from "../../../base/mod.ts";
-import type { BackupsJson } from "../../../server/schemas/mod.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import {
   makeTestTarget,
   onPrimary,

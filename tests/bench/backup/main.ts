@@ -5,9 +5,9 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { measureArchiving } from "./load.ts";
 import { measureBackupRates } from "./rates.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 
 const PARTS = ["rates", "lag", "cost"];
 const USAGE = `Usage: deno task bench backup [options]

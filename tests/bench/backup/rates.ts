@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { removeIfThere } from "../../../base/mod.ts";
-import { allocatePorts } from "../../kits/nodes/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
   flagsOfNode,
   makeTestTarget,

@@ -7,13 +7,6 @@
 import { parseArgs } from "@std/cli/parse-args";
 import { messageOf } from "../../../base/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
-import { type Contender, CONTENDERS } from "./contenders.ts";
-import {
-  COMPARED_FAULTS,
-  type ComparedCluster,
-  measureComparedRound,
-  type RoundResult,
-} from "./round.ts";
 import {
   formatFigure,
   median,
@@ -22,6 +15,13 @@ import {
   tableRow,
 } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { type Contender, CONTENDERS } from "./contenders.ts";
+import {
+  COMPARED_FAULTS,
+  type ComparedCluster,
+  measureComparedRound,
+  type RoundResult,
+} from "./round.ts";
 
 const COLUMNS = [
   { title: "fault", width: 18, isText: true },

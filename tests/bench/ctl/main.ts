@@ -4,10 +4,10 @@
  * @module
  */
 import { join } from "node:path";
-import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { runTool } from "../../kits/containers/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import {
   type FigureColumn,
   formatFigure,

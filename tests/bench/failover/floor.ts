@@ -5,7 +5,8 @@ import {
   present,
   systemClock,
 } from "../../../base/mod.ts";
-import { allocatePorts, giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import {

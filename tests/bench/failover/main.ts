@@ -17,14 +17,6 @@ import {
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
 import {
-  FAILURE_CLASSES,
-  type FailureClass,
-  type FailureRound,
-  wantedLeader,
-} from "./classes.ts";
-import { measureFloor } from "./floor.ts";
-import { drawTrace, readTrace, TRACE_FLAGS, type TracedStep } from "./trace.ts";
-import {
   type FigureColumn,
   formatFigure,
   median,
@@ -35,6 +27,14 @@ import {
 import { comparePgbench } from "../measure/pgbench.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { longestWriteGap } from "../measure/write_probe.ts";
+import {
+  FAILURE_CLASSES,
+  type FailureClass,
+  type FailureRound,
+  wantedLeader,
+} from "./classes.ts";
+import { measureFloor } from "./floor.ts";
+import { drawTrace, readTrace, TRACE_FLAGS, type TracedStep } from "./trace.ts";
 
 const USAGE = `Usage: deno task bench failover [options]
 

@@ -1,6 +1,6 @@
 import { present } from "../../../base/mod.ts";
-import { pageDocument, pageFile } from "../../../server/page/mod.ts";
-import type { OverviewJson } from "../../../server/schemas/mod.ts";
+import type { OverviewJson } from "../../../server/health/schemas.ts";
+import { pageDocument, pageFile } from "../../../server/page/routes.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import type { Browser, BrowserTab } from "../../kits/browser/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";

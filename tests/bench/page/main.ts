@@ -14,9 +14,9 @@ import {
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { formatFigure, median } from "../measure/figures.ts";
-import { measureDay } from "./day.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
+import { measureDay } from "./day.ts";
 
 const USAGE = `Usage: deno task bench page [options]
 

@@ -6,14 +6,17 @@
  */
 import { join } from "node:path";
 import { formatHostPort, systemClock, type Timer } from "../../../base/mod.ts";
-import type { Message } from "../../../raft/core/mod.ts";
+import type { Message } from "../../../raft/mod.ts";
 import {
   createHttpTransport,
   type HttpTransport,
   type PeerDialer,
-} from "../../../raft/http/mod.ts";
-import { openTlsStore, type TlsStore } from "../../../server/http/mod.ts";
-import { createPeerDialer } from "../../../server/peers/mod.ts";
+} from "../../../raft/transport/mod.ts";
+import {
+  openTlsStore,
+  type TlsStore,
+} from "../../../server/platform/http/tls_store.ts";
+import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import {
   makeAuthority,
   withCertificates,

@@ -1,5 +1,5 @@
-import { startProcess } from "../../kits/nodes/mod.ts";
 import { join } from "node:path";
+import { startProcess } from "../../kits/nodes/mod.ts";
 
 /** A closed-loop load: each connection sends its next request after the previous response. */
 export interface HttpLoadOptions {

@@ -10,8 +10,8 @@ import {
   randomBelow,
   seededRandom,
 } from "../../../base/mod.ts";
-import type { HttpLoadOptions } from "./load.ts";
 import { printToTerminal } from "../measure/terminal.ts";
+import type { HttpLoadOptions } from "./load.ts";
 
 const KEYS = 10_000;
 const VALUE_BYTES = 256;

@@ -8,7 +8,6 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
-import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
 import {
   type FigureColumn,
   formatFigure,
@@ -16,6 +15,9 @@ import {
   tableHead,
   tableRow,
 } from "../measure/figures.ts";
+import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
+import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
 import {
   isOnPath,
   type LoadFigures,
@@ -23,8 +25,6 @@ import {
   type LoadProgram,
   runLoad,
 } from "./load.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
-import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
 
 const USAGE = `Usage: deno task bench raft [options]
 

@@ -1,9 +1,10 @@
 import { join } from "node:path";
-import { createFileLogStore } from "../../../raft/file/mod.ts";
+import { bootstrapServers } from "../../../docs/examples/bootstrap_servers.ts";
 import {
   createCounterMachine,
   encodeCounterOperation,
-} from "../../../raft/machines/mod.ts";
+} from "../../../docs/examples/counter_machine.ts";
+import { createFileLogStore } from "../../../raft/log/mod.ts";
 import {
   createMemoryNetwork,
   createRaftServer,
@@ -11,7 +12,6 @@ import {
   type RaftOperation,
   type RaftServer,
 } from "../../../raft/mod.ts";
-import { bootstrapServers } from "../../../examples/bootstrap_servers.ts";
 
 /** The file is preallocated, so that a sync does not also have to write its length. */
 const RAW_FILE_BYTES = 1 << 20;

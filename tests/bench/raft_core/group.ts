@@ -1,24 +1,25 @@
 import { present, seededRandom } from "../../../base/mod.ts";
 import {
+  createCounterMachine,
+  encodeCounterOperation,
+} from "../../../docs/examples/counter_machine.ts";
+import {
   DEFAULT_CORE_OPTIONS,
   encodeConfiguration,
   type Entry,
   type Member,
   type NodeId,
-} from "../../../raft/core/mod.ts";
+  type RaftOperation,
+  type StoredLog,
+} from "../../../raft/mod.ts";
 import {
-  addProposal,
   createDriver,
   type Driver,
-  type DriverDisk,
   enqueueInput,
   runDriver,
-} from "../../../raft/driver/mod.ts";
-import {
-  createCounterMachine,
-  encodeCounterOperation,
-} from "../../../raft/machines/mod.ts";
-import type { RaftOperation, StoredLog } from "../../../raft/mod.ts";
+} from "../../../raft/node/driver.ts";
+import type { DriverDisk } from "../../../raft/node/mod.ts";
+import { addProposal } from "../../../raft/node/proposals.ts";
 
 const SIZE = 3;
 const LEADER: NodeId = 1;

@@ -1,7 +1,7 @@
 import { createSlab } from "../../../base/mod.ts";
-import type { Entry } from "../../../raft/core/mod.ts";
-import { encodeOperation } from "../../../raft/driver/mod.ts";
-import { createFileLogStore } from "../../../raft/file/mod.ts";
+import { createFileLogStore } from "../../../raft/log/mod.ts";
+import type { Entry } from "../../../raft/mod.ts";
+import { encodeOperation } from "../../../raft/node/mod.ts";
 
 declare const gc: (() => void) | undefined;
 

@@ -1,19 +1,19 @@
 import { createSlab, seededRandom } from "../../../base/mod.ts";
-import { DEFAULT_CORE_OPTIONS, type Entry } from "../../../raft/core/mod.ts";
+import { createFileLogStore } from "../../../raft/log/mod.ts";
 import {
-  createDriver,
+  DEFAULT_CORE_OPTIONS,
+  type Entry,
+  type StoredLog,
+} from "../../../raft/mod.ts";
+import { createDriver, runDriver } from "../../../raft/node/driver.ts";
+import {
   type DriverDisk,
   encodeOpenSession,
   encodeOperation,
-  runDriver,
-} from "../../../raft/driver/mod.ts";
-import { createFileLogStore } from "../../../raft/file/mod.ts";
-import {
-  createKvMachine,
-  encodeKvOperation,
   textToByteString,
-} from "../../../raft/machines/mod.ts";
-import type { StoredLog } from "../../../raft/mod.ts";
+} from "../../../raft/node/mod.ts";
+import { createKvMachine } from "../../../server/kv/machine.ts";
+import { encodeKvOperation } from "../../../server/kv/operation.ts";
 import { writeLog } from "./files.ts";
 
 /** The value size of each put in the log. */

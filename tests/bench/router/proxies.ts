@@ -1,6 +1,6 @@
 import { join } from "node:path";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
-  allocatePorts,
   type ManagedProcess,
   startProcess,
   until,

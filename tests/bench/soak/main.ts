@@ -12,6 +12,7 @@ import {
   tableHead,
   tableRow,
 } from "../measure/figures.ts";
+import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { type SoakLeases, type SoakLeaseStats, startLeases } from "./leases.ts";
 import { prefillStore, type SoakLoad, soakPause, startLoad } from "./load.ts";
 import { readNodes, restartRepeatedly } from "./nodes.ts";
@@ -26,7 +27,6 @@ import {
   type SoakWatchStats,
   startWatchers,
 } from "./watchers.ts";
-import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 
 const USAGE = `Usage: deno task bench soak [options]
 

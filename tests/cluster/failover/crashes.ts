@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents } from "../../../base/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 import {
   checkLedger,
   type PgCluster,
@@ -11,7 +12,6 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** Processes that die or freeze. */
 export const CRASH_SCENARIOS: readonly PgTestScenario[] = [

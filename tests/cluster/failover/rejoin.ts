@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../../../pg/instance/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   killWithUnreplicatedWal,
@@ -13,7 +14,6 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
@@ -8,7 +9,6 @@ import {
   signalPid,
 } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { handOutSecret, localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -17,7 +18,6 @@ import {
   stepsUnderLoad,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf(

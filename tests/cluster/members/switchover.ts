@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   type PgCluster,
@@ -11,7 +12,6 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(

@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   type NodeClient,
@@ -16,7 +17,6 @@ import {
   untilWritable,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
-import { longTest } from "../../kits/long.ts";
 
 Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {

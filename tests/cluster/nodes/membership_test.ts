@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { present } from "../../../base/mod.ts";
+import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   giveToNodes,
@@ -18,7 +18,7 @@ import {
   unreadyReason,
   untilWritten,
 } from "../../kits/nodes/node_kit.ts";
-import { longTest } from "../../kits/long.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 
 async function untilMember(
   at: ClusterNode,

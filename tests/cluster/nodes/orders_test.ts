@@ -1,8 +1,9 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { createFileLogStore } from "../../../raft/file/mod.ts";
-import { markDirectory } from "../../../server/node/mod.ts";
+import { createFileLogStore } from "../../../raft/log/mod.ts";
+import { markDirectory } from "../../../server/platform/os/data_directory.ts";
+import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   giveToNodes,
@@ -11,7 +12,6 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
-import { longTest } from "../../kits/long.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */

@@ -1,13 +1,16 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, systemClock } from "../../../base/mod.ts";
-import type { Message } from "../../../raft/core/mod.ts";
+import type { Message } from "../../../raft/mod.ts";
 import {
   createPlaintextDialer,
   type HttpTransportLimits,
   type PeerDialer,
-} from "../../../raft/http/mod.ts";
-import { openTlsStore, type TlsStore } from "../../../server/http/mod.ts";
-import { createPeerDialer } from "../../../server/peers/mod.ts";
+} from "../../../raft/transport/mod.ts";
+import {
+  openTlsStore,
+  type TlsStore,
+} from "../../../server/platform/http/tls_store.ts";
+import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import {
   makeAuthority,

@@ -8,8 +8,8 @@ import {
   type KeyPair,
   type ListedMember,
   signWith,
-} from "../../../raft/http/mod.ts";
-import { createPeerDialer } from "../../../server/peers/mod.ts";
+} from "../../../raft/transport/mod.ts";
+import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { longTest } from "../../kits/long.ts";
 import {

@@ -1,5 +1,5 @@
-import { join } from "node:path";
 import { assert, assertEquals } from "@std/assert";
+import { join } from "node:path";
 import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { WIRE_VERSION } from "../../../raft/http/mod.ts";
+import { WIRE_VERSION } from "../../../raft/transport/mod.ts";
 import { type ClusterNode, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
 

@@ -1,13 +1,15 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { systemClock } from "../../../base/mod.ts";
 import {
-  openTlsStore,
   readTlsFiles,
   TlsError,
   type TlsFiles,
+} from "../../../server/platform/http/tls_files.ts";
+import {
+  openTlsStore,
   type TlsStore,
   verifyTls,
-} from "../../../server/http/mod.ts";
+} from "../../../server/platform/http/tls_store.ts";
 import {
   type Authority,
   type CertificateFiles,

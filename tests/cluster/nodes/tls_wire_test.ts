@@ -4,15 +4,19 @@ import {
   createHttpTransport,
   HandshakeRefusedError,
   type HttpTransport,
-} from "../../../raft/http/mod.ts";
-import { openTlsStore, type TlsStore } from "../../../server/http/mod.ts";
-import { createPeerDialer } from "../../../server/peers/mod.ts";
+} from "../../../raft/transport/mod.ts";
+import {
+  openTlsStore,
+  type TlsStore,
+} from "../../../server/platform/http/tls_store.ts";
+import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
   type Authority,
   makeAuthority,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
-import { allocatePorts, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
 const FEED_BYTES = 8 << 20;

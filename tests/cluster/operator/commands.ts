@@ -8,19 +8,19 @@ import {
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   ctlSocketOf,
   runCtl,
   tryCtl,
 } from "../../kits/postgres/live_ctl_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import {
   type ClusterStep,
   stepsUnderLoad,
 } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 const WORK_TIMEOUT_MS = 120_000;
 

@@ -1,7 +1,10 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import type { DoctorJson, SessionJson } from "../../../server/schemas/mod.ts";
+import type {
+  DoctorJson,
+  SessionJson,
+} from "../../../server/health/schemas.ts";
 import {
   type CliResult,
   type FakeIoOptions,
@@ -17,9 +20,9 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { openTerminal } from "../../kits/terminal/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { openTerminal } from "../../kits/terminal/mod.ts";
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
 interface Scene {

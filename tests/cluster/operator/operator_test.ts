@@ -1,7 +1,8 @@
+import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { COMMAND_STEPS } from "./commands.ts";
 import { PATRONI_API_STEPS } from "./patroni_api.ts";
 import { RAMD_API_STEPS } from "./ramd_api.ts";
-import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+
 testOnCluster("ctl, and clients that were made for Patroni or ramd:", {
   flags: { "api-metrics-aliases": "all", "api-open-patroni-status": "true" },
   parameters: { max_connections: "70" },

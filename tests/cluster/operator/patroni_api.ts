@@ -6,19 +6,19 @@ import {
 } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
 import {
-  CLUSTER_RESPONSE,
   PATRONI_CLUSTER_RESPONSE,
   PATRONI_HISTORY_RESPONSE,
   PATRONI_NODE_RESPONSE,
-} from "../../../server/schemas/mod.ts";
+} from "../../../server/compat/schemas.ts";
+import { CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import {
   curlNode,
   healthyPair,
   untilMetricLines,
   untilResponse,
 } from "../../kits/postgres/foreign_api_kit.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 
 const DAY_MS = 86_400_000;
 

@@ -1,21 +1,21 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import {
-  EXPLAIN_RESPONSE,
   PATRONI_CLUSTER_RESPONSE,
   RAMD_AUDIT_RESPONSE,
   RAMD_CLUSTER_RESPONSE,
   RAMD_NODES_RESPONSE,
   RAMD_SYNC_RESPONSE,
-} from "../../../server/schemas/mod.ts";
+} from "../../../server/compat/schemas.ts";
+import { EXPLAIN_RESPONSE } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import { checkExposition } from "../../kits/server/observe/exposition.ts";
 import {
   curlNode,
   healthyPair,
   untilMetricLines,
   untilResponse,
 } from "../../kits/postgres/foreign_api_kit.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
+import { checkExposition } from "../../kits/server/observe/exposition.ts";
 
 /** The names that the queries of RAM's two dashboards use, without `ramd_`. */
 const DASHBOARD_NAMES =

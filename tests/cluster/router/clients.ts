@@ -4,8 +4,8 @@ import { join } from "node:path";
 import postgres from "postgres";
 import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
-import { NODE_POSTGRES } from "../../kits/postgres/session_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
+import { NODE_POSTGRES } from "../../kits/postgres/session_kit.ts";
 
 /** One of a standby's routers, so that sessions cross nodes. */
 async function doorOf(cluster: PgCluster): Promise<number> {

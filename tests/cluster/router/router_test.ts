@@ -1,9 +1,10 @@
-import { CLIENT_STEPS } from "./clients.ts";
 import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
+import { CLIENT_STEPS } from "./clients.ts";
 import { ROUTING_STEPS } from "./routing.ts";
 import { SESSION_STEPS } from "./sessions.ts";
-import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { TLS_STEPS } from "./tls.ts";
+
 const OPTIONS = {
   hba: ["hostssl replication postgres 127.0.0.1/32 scram-sha-256"],
   flags: {

@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
@@ -23,7 +24,6 @@ import {
   type ClusterStep,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 const CROWD = 6;
 

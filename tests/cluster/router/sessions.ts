@@ -8,7 +8,7 @@ import {
 } from "@std/assert";
 import { Socket } from "node:net";
 import { present } from "../../../base/mod.ts";
-import type { SessionJson } from "../../../server/schemas/mod.ts";
+import type { SessionJson } from "../../../server/health/schemas.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";

@@ -1,8 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
 import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS } from "../../kits/postgres/session_kit.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";

@@ -4,6 +4,7 @@
  * @module
  */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import {
@@ -13,7 +14,6 @@ import {
   switchOverAndSettle,
   type TestSession,
 } from "../../kits/postgres/session_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
 
 interface StateCase {
   /** Set up by the superuser. With it the case has a database of its own. */

@@ -6,9 +6,13 @@ import {
 } from "@std/assert";
 import { writeAll } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import {
+  authorityFileOf,
+  type PgCluster,
+  startup,
+  TEST_PASSWORD,
+} from "../../kits/postgres/mod.ts";
 import { routerOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import {
@@ -16,7 +20,6 @@ import {
   OVER_TLS,
   switchOverAndSettle,
 } from "../../kits/postgres/session_kit.ts";
-import { startup } from "../../kits/postgres/wire.ts";
 
 const PASSED_THROUGH = {
   ssl: { rejectUnauthorized: false, servername: "passthrough.db" },

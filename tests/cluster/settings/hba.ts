@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { messageOf } from "../../../base/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -11,7 +12,6 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
 

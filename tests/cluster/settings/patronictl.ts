@@ -1,16 +1,16 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   ctlSocketOf,
   runCtl,
   tryCtl,
 } from "../../kits/postgres/live_ctl_kit.ts";
-import { openTerminal } from "../../kits/terminal/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
-import { answersRoleChecks, failsOverBehindHaproxy } from "./haproxy.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
+import { openTerminal } from "../../kits/terminal/mod.ts";
+import { answersRoleChecks, failsOverBehindHaproxy } from "./haproxy.ts";
 
 async function showsMembers(cluster: PgCluster): Promise<void> {
   await until(async () => {

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { longTest } from "../../kits/long.ts";
 import {
   type InitMachine,
   joinTokensIn,
@@ -13,7 +14,6 @@ import {
   listing,
   ownerOf,
 } from "../../kits/postgres/fault_kit.ts";
-import { longTest } from "../../kits/long.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };

@@ -6,8 +6,8 @@ import {
 } from "@std/assert";
 import { join } from "node:path";
 import { findBinaries } from "../../../pg/instance/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
-  allocatePorts,
   giveToNodes,
   RUN_PGRAFT,
   startProcess,

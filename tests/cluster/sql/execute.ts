@@ -1,14 +1,14 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
+import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertRunOnce,
   makeRunTable,
   startSubmitting,
 } from "../../kits/postgres/sql_execute_kit.ts";
 import { assertFails, rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
-import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 const OPERATIONS = 12;
 

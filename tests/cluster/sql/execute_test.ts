@@ -1,7 +1,8 @@
-import { EXECUTE_STEPS } from "./execute.ts";
 import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
-import { TRUST_STEPS } from "./execute_trust.ts";
 import { withSqlCluster } from "../../kits/postgres/sql_kit.ts";
+import { EXECUTE_STEPS } from "./execute.ts";
+import { TRUST_STEPS } from "./execute_trust.ts";
+
 Deno.test("replicated SQL", (t) =>
   withSqlCluster(
     { flags: PATIENT_FLAGS, parameters: { log_statement: "all" } },

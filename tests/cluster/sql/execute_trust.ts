@@ -1,13 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
+import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertFails,
   rowsOf,
   sqlValue,
   trySql,
 } from "../../kits/postgres/sql_kit.ts";
-import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 
 const LONG = { timeoutMs: 60_000 };
 

@@ -1,7 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
+import { ONLY_LONG } from "../../kits/long.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
+import {
+  type ClusterStep,
+  PATIENT_FLAGS,
+  runSteps,
+} from "../../kits/postgres/scenario_kit.ts";
 import {
   assertFails,
   inKeptSessions,
@@ -30,19 +36,12 @@ import {
   PROMISED_SETTINGS,
   PROMISED_VIEWS,
 } from "./signatures.ts";
-
 import {
   answersWithoutLeader,
   callWithSome,
   refusesUnprivilegedRoles,
   takesAnyValue,
 } from "./values.ts";
-import {
-  type ClusterStep,
-  PATIENT_FLAGS,
-  runSteps,
-} from "../../kits/postgres/scenario_kit.ts";
-import { ONLY_LONG } from "../../kits/long.ts";
 
 /** What may happen later, or would end the node. */
 const UNTRIED: ReadonlySet<string> = new Set([

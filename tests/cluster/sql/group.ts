@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { allocatePorts, until } from "../../kits/nodes/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import {
   assertFails,

@@ -3,6 +3,6 @@
  *
  * @module
  */
-export { type Browser, hasChromium, startBrowser } from "./browser.ts";
 export { accessibilityFaults } from "./accessibility.ts";
+export { type Browser, hasChromium, startBrowser } from "./browser.ts";
 export type { BrowserTab, ScreenOptions } from "./tab.ts";

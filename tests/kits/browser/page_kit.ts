@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
 import type { PgNode } from "../postgres/mod.ts";
-import type { Browser, BrowserTab, ScreenOptions } from "./mod.ts";
+import type { Browser } from "./browser.ts";
+import type { BrowserTab, ScreenOptions } from "./tab.ts";
 
 /** A laptop's screen. */
 export const LAPTOP: ScreenOptions = {

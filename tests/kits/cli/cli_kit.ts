@@ -1,6 +1,5 @@
+import { type Io, main } from "../../../cli/mod.ts";
 import { freePort } from "../base/ports.ts";
-import type { Io } from "../../../cli/io.ts";
-import { main } from "../../../cli/main.ts";
 import {
   routeOfRequest,
   withRequiredFields,

@@ -1,6 +1,5 @@
 import { CLI_COMMANDS } from "../../../cli/commands.ts";
-import { scanCommandLine } from "../../../cli/scan.ts";
-import { buildCommandTree } from "../../../cli/tree.ts";
+import { buildCommandTree, scanCommandLine } from "../../../cli/parse.ts";
 
 /**
  * Checks that a command and its flags exist. Arguments and values may be placeholders, or missing.

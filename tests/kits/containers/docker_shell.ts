@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
-import { REPOSITORY_ROOT } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../repository.ts";
 import { ENGINE_ENVIRONMENT, runTool, uniqueEngineName } from "./engine.ts";
 import { TEST_IMAGE } from "./pgraft_image.ts";
 

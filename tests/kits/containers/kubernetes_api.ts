@@ -1,8 +1,8 @@
 import { generateKeyPairSync } from "node:crypto";
 import { join } from "node:path";
 import { allocatePorts } from "../base/ports.ts";
-import { REPOSITORY_ROOT } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../repository.ts";
 import { runTool } from "./engine.ts";
 
 /** A real API server, without nodes or controllers. */

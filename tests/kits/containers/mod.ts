@@ -3,9 +3,35 @@
  *
  * @module
  */
-export * from "./base_image.ts";
-export * from "./engine.ts";
-export * from "./docker_shell.ts";
-export * from "./kubernetes_api.ts";
-export * from "./pgraft_image.ts";
-export * from "./stateful_set.ts";
+export { ensureBaseImage } from "./base_image.ts";
+export { type DockerShell, openDockerShell } from "./docker_shell.ts";
+export {
+  containerNamed,
+  containerTest,
+  createEngineObject,
+  ENGINE_ENVIRONMENT,
+  podman,
+  runTool,
+  startContainer,
+  type TestContainer,
+  type ToolOptions,
+  type ToolResult,
+  tryTool,
+  uniqueEngineName,
+} from "./engine.ts";
+export { type KubernetesApi, startKubernetesApi } from "./kubernetes_api.ts";
+export {
+  assertNoRowLost,
+  buildTestImage,
+  queryWhenOpen,
+  startRoutedLedger,
+  TEST_IMAGE,
+  untilContainersServe,
+  untilInContainers,
+} from "./pgraft_image.ts";
+export {
+  type PlayedStatefulSet,
+  playStatefulSet,
+  type PodProbe,
+  type StatefulSetSpec,
+} from "./stateful_set.ts";

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { docBlock, REPOSITORY_ROOT } from "../docs/mod.ts";
+import { docBlock } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
 import {
   connectPostgres,
@@ -9,6 +9,7 @@ import {
   startLedger,
   type WireAddress,
 } from "../postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../repository.ts";
 import { ensureBaseImage } from "./base_image.ts";
 import { runTool, type TestContainer, tryTool } from "./engine.ts";
 

@@ -7,8 +7,7 @@
  */
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../repository.ts";
-
-export { REPOSITORY_ROOT };
+export { REPOSITORY_ROOT } from "../repository.ts";
 
 /** A fenced block of a Markdown page. */
 export interface DocBlock {

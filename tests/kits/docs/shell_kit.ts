@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
-import type { ClusterNode } from "../nodes/mod.ts";
-import { RUN_PGRAFT } from "../nodes/program.ts";
-import { TEST_PASSWORD } from "../postgres/wire.ts";
+import { type ClusterNode, RUN_PGRAFT } from "../nodes/mod.ts";
+import { TEST_PASSWORD } from "../postgres/mod.ts";
 
 const SCRIPT_TIMEOUT_MS = 600_000;
 

@@ -1,6 +1,6 @@
-import { RUN_PGRAFT } from "./program.ts";
 import { join } from "node:path";
 import { listNames, pathExists } from "../../../base/mod.ts";
+import { RUN_PGRAFT } from "./program.ts";
 
 const LIBRARY =
   `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;

@@ -1,14 +1,14 @@
-import { RUN_PGRAFT } from "./program.ts";
-import { present } from "../../../base/mod.ts";
 import { assert, assertStringIncludes } from "@std/assert";
 import { dirname, join, resolve } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 import { createNodeClient, type NodeClient } from "./client.ts";
 import { diagnoseProcesses } from "./diagnose.ts";
-import type { Host } from "./network.ts";
-import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
-import { type ManagedProcess, startProcess } from "./process.ts";
-import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { joinTokensIn } from "./init_kit.ts";
+import type { Host } from "./network.ts";
+import { type ManagedProcess, startProcess } from "./process.ts";
+import { RUN_PGRAFT } from "./program.ts";
+import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes, nodeUser } from "./user.ts";
 
 const HOST = "127.0.0.1";

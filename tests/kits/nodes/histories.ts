@@ -16,14 +16,13 @@ import {
   type LogModelOutput,
 } from "../../sim/raft/mod.ts";
 import {
-  type ClusterNode,
   createNodeClient,
   type NodeClient,
   type NodeClientResult,
-  type NodeCluster,
-  until,
-} from "./mod.ts";
+} from "./client.ts";
+import type { ClusterNode, NodeCluster } from "./cluster.ts";
 import { logOf } from "./node_kit.ts";
+import { until } from "./until.ts";
 
 /** After this timeout, an operation's outcome is unknown. */
 const ANSWER_TIMEOUT_MS = 1000;

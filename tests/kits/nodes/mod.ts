@@ -4,6 +4,7 @@
  *
  * @module
  */
+export { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 export {
   createNodeClient,
   type FailureCertainty,
@@ -31,7 +32,6 @@ export {
   runInOwnNetwork,
   startNetwork,
 } from "./network.ts";
-export { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 export {
   type ManagedProcess,
   type ProcessOptions,

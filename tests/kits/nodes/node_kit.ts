@@ -1,5 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import { type ClusterNode, type NodeClientResult, until } from "./mod.ts";
+import type { NodeClientResult } from "./client.ts";
+import type { ClusterNode } from "./cluster.ts";
+import { until } from "./until.ts";
 
 /** The fields of `GET /v1/status` that tests use. */
 export interface Status {

@@ -1,5 +1,5 @@
 import { assert } from "@std/assert";
-import type { ClusterNode } from "./mod.ts";
+import type { ClusterNode } from "./cluster.ts";
 
 /** The exit code and the output of a command. */
 export interface RecoverOutput {

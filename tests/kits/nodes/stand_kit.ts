@@ -1,12 +1,12 @@
 import { join } from "node:path";
+import { REPOSITORY_ROOT } from "../repository.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { RUN_PGRAFT } from "./program.ts";
-import { REPOSITORY_ROOT } from "../repository.ts";
 
 /** The folder of the named fault scripts. */
 export const FAULT_SCRIPTS: string = join(
   REPOSITORY_ROOT,
-  "examples/faults",
+  "docs/examples/faults",
 );
 
 /** Starts `pgraft stand`. Disposal lets it clean up. */

@@ -1,7 +1,8 @@
 import { join } from "node:path";
 import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
-import { allocatePorts, until } from "../nodes/mod.ts";
+import { allocatePorts } from "../base/ports.ts";
+import { until } from "../nodes/mod.ts";
 import {
   makeServiceRoot,
   type PgService,

@@ -1,10 +1,6 @@
-import {
-  allocatePorts,
-  type ManagedProcess,
-  startProcess,
-  until,
-} from "../nodes/mod.ts";
 import { join } from "node:path";
+import { allocatePorts } from "../base/ports.ts";
+import { type ManagedProcess, startProcess, until } from "../nodes/mod.ts";
 
 /** Three members of etcd. */
 export interface EtcdCluster extends AsyncDisposable {

@@ -1,8 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present, readCommandLine } from "../../../base/mod.ts";
-import { generateBackupKey } from "../../../server/backup/mod.ts";
-import type { BackupsJson } from "../../../server/schemas/mod.ts";
+import { generateBackupKey } from "../../../server/backup/member.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
 import {
   giveToNodes,

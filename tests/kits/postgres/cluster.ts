@@ -1,8 +1,8 @@
 import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
+import { allocatePorts } from "../base/ports.ts";
 import {
-  allocatePorts,
   type ClusterNode,
   type ClusterOptions,
   giveToNodes,
@@ -14,6 +14,7 @@ import { makeInstallation, withCopyingInitdb } from "./installation.ts";
 import { LEDGER_TABLE } from "./ledger.ts";
 import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
 import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
+import { noteSharedMemory, removeSharedMemory } from "./shared_memory.ts";
 import {
   type ExplainView,
   type PgClusterView,
@@ -23,7 +24,6 @@ import {
   type RecordView,
 } from "./views.ts";
 import { TEST_PASSWORD, trustAuthority, type WireAddress } from "./wire.ts";
-import { noteSharedMemory, removeSharedMemory } from "./shared_memory.ts";
 
 /** Options for {@linkcode startPgCluster}. */
 export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {

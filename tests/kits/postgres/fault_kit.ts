@@ -1,8 +1,8 @@
 import { join } from "node:path";
 import { until } from "../nodes/mod.ts";
-import type { PgNode } from "./mod.ts";
-import type { FaultUnderLoad } from "./scenario_kit.ts";
 import { pathOfProgram } from "../programs.ts";
+import type { PgNode } from "./node.ts";
+import type { FaultUnderLoad } from "./scenario_kit.ts";
 
 /**
  * Kills the primary after it commits transactions that no standby has. The standbys are killed first, because frozen

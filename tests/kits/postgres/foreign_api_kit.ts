@@ -2,7 +2,8 @@ import { assertEquals } from "@std/assert";
 import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
-import type { PgCluster, PgNode } from "./mod.ts";
+import type { PgCluster } from "./cluster.ts";
+import type { PgNode } from "./node.ts";
 
 /** Sends a request such as `GET /x` as `curl -u admin:TOKEN -d BODY` does, and checks the status. Returns the text. */
 export async function curlNode(

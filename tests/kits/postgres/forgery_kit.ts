@@ -5,7 +5,7 @@ import {
   type BackupKey,
   readObject,
 } from "../../../pg/archive/mod.ts";
-import { parseBackupKeys } from "../../../server/backup/mod.ts";
+import { parseBackupKeys } from "../../../server/backup/member.ts";
 import { giveToNodes, until } from "../nodes/mod.ts";
 import { openAsWriter } from "../server/backup/writer_kit.ts";
 import { type TestTarget, untilRestorable } from "./backup_kit.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import { until } from "../nodes/until.ts";
+import { until } from "../nodes/mod.ts";
 import { CutProxy } from "../raft/http/proxy_kit.ts";
 import {
   type PgCluster,

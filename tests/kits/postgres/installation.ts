@@ -1,7 +1,7 @@
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
-import { installExtensionFiles } from "../../../server/postgres/mod.ts";
+import { installExtensionFiles } from "../../../server/sql/extension.ts";
 
 /** Options for {@linkcode makeInstallation}. */
 export interface InstallationOptions {

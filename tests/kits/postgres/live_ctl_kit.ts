@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import type { PgCluster } from "./cluster.ts";
 import { type CliResult, runMain } from "../cli/cli_kit.ts";
-import { TEST_PASSWORD } from "./mod.ts";
+import type { PgCluster } from "./cluster.ts";
+import { TEST_PASSWORD } from "./wire.ts";
 
 /** The API socket of a node. */
 export function ctlSocketOf(cluster: PgCluster, id = 1): string {

@@ -22,7 +22,7 @@ export {
   type LedgerRow,
   startLedger,
 } from "./ledger.ts";
-export { type PgLocation, type PgNode } from "./node.ts";
+export type { PgLocation, PgNode } from "./node.ts";
 export {
   commandLineOf,
   pidsInDirectory,
@@ -30,12 +30,12 @@ export {
   signalPid,
 } from "./processes.ts";
 export { checkLedger, type LedgerVerdict } from "./verdict.ts";
-export {
-  type ExplainView,
-  type FindingView,
-  type PgClusterView,
-  type PgMemberView,
-  type RecordView,
+export type {
+  ExplainView,
+  FindingView,
+  PgClusterView,
+  PgMemberView,
+  RecordView,
 } from "./views.ts";
 export {
   connectPostgres,

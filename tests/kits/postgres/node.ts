@@ -7,12 +7,12 @@ import {
   processesNaming,
   signalPid,
 } from "./processes.ts";
+import { noteSharedMemory } from "./shared_memory.ts";
 import {
   connectPostgres,
   type WireConnection,
   type WireResult,
 } from "./wire.ts";
-import { noteSharedMemory } from "./shared_memory.ts";
 
 /** The ports and the data directory of a node with PostgreSQL. */
 export interface PgLocation {

@@ -1,6 +1,7 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
-import { allocatePorts, giveToNodes, nodeUser, until } from "../nodes/mod.ts";
+import { allocatePorts } from "../base/ports.ts";
+import { giveToNodes, nodeUser, until } from "../nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "./backup_kit.ts";
 import { endAllIn } from "./cluster.ts";
 import { findProgram } from "./fault_kit.ts";

@@ -1,12 +1,12 @@
 import { until } from "../nodes/mod.ts";
 import { findProgram } from "./fault_kit.ts";
+import type { PgNode } from "./node.ts";
 import {
   connectPostgres,
-  type PgNode,
   TEST_PASSWORD,
   type WireAddress,
   WireError,
-} from "./mod.ts";
+} from "./wire.ts";
 
 const HOST = "127.0.0.1";
 

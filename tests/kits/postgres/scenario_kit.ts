@@ -1,18 +1,16 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
 import { type NodeClientResult, until } from "../nodes/mod.ts";
+import { needing } from "../programs.ts";
 import {
-  checkLedger,
-  type Ledger,
-  type LedgerVerdict,
   type PgCluster,
   type PgClusterOptions,
-  type PgNode,
   type PrimaryEpoch,
-  startLedger,
   withPgCluster,
-} from "./mod.ts";
-import { needing } from "../programs.ts";
-import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
+} from "./cluster.ts";
+import { type Ledger, startLedger } from "./ledger.ts";
+import type { PgNode } from "./node.ts";
+import { checkLedger, type LedgerVerdict } from "./verdict.ts";
 
 /** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {

@@ -4,11 +4,11 @@ import { until } from "../nodes/mod.ts";
 import {
   type PgCluster,
   type PgClusterOptions,
-  TEST_PASSWORD,
   withPgCluster,
-} from "./mod.ts";
+} from "./cluster.ts";
 import { runClient } from "./router_kit.ts";
 import { post } from "./scenario_kit.ts";
+import { TEST_PASSWORD } from "./wire.ts";
 
 /** A statement with a name is prepared once for each connection. */
 export type PgQuery = string | {

@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
-import type { PgCluster, PgNode } from "./mod.ts";
+import type { PgCluster } from "./cluster.ts";
+import type { PgNode } from "./node.ts";
 import { rowsOf, sqlValue } from "./sql_kit.ts";
 
 /** The timeout for an operation to execute, including failovers. */

@@ -1,14 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
 import {
-  connectPostgres,
   type PgCluster,
   type PgClusterOptions,
-  type PgNode,
-  type WireConnection,
-  WireError,
   withPgCluster,
-} from "./mod.ts";
+} from "./cluster.ts";
+import type { PgNode } from "./node.ts";
+import { connectPostgres, type WireConnection, WireError } from "./wire.ts";
 
 /** The result of a statement: its rows, or its error code and message. */
 export type SqlTestResult =

@@ -1,10 +1,8 @@
 import { join } from "node:path";
 import { allocatePorts } from "../base/ports.ts";
-import { RUN_PGRAFT } from "../nodes/program.ts";
-import { until } from "../nodes/until.ts";
-import { authorityFileOf } from "./cluster.ts";
+import { RUN_PGRAFT, until } from "../nodes/mod.ts";
+import { authorityFileOf, type PgCluster } from "./cluster.ts";
 import { runCtl } from "./live_ctl_kit.ts";
-import type { PgCluster } from "./mod.ts";
 
 /** A process of `pgraft router`. */
 export interface StandaloneRouter extends AsyncDisposable {

@@ -1,15 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
-import {
-  type Ledger,
-  LEDGER_TABLE,
-  type PgCluster,
-  type PgNode,
-  startLedger,
-  TEST_PASSWORD,
-  withPgCluster,
-} from "./mod.ts";
+import { type PgCluster, withPgCluster } from "./cluster.ts";
+import { type Ledger, LEDGER_TABLE, startLedger } from "./ledger.ts";
+import type { PgNode } from "./node.ts";
 import { CHANGE_TIMEOUT_MS, post, ROWS } from "./scenario_kit.ts";
+import { TEST_PASSWORD } from "./wire.ts";
 
 /** A cluster under write load, and another server that subscribes to its ledger. */
 export interface Subscribed {

@@ -1,5 +1,5 @@
-import { createScramClient } from "./scram_client.ts";
 import { connectTo } from "../../../base/mod.ts";
+import { createScramClient } from "./scram_client.ts";
 
 /** The password of the superuser and of the application's user in test clusters. */
 export const TEST_PASSWORD = "password-of-tests";

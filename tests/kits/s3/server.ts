@@ -1,9 +1,12 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { S3Credentials } from "../../../server/store/mod.ts";
-import { xmlTexts } from "../../../server/store/s3_response.ts";
-import { signAwsRequest } from "../../../server/store/s3_signature.ts";
-import { allocatePorts, until } from "../nodes/mod.ts";
+import {
+  type S3Credentials,
+  signAwsRequest,
+  xmlTexts,
+} from "../../../server/backup/s3_request.ts";
+import { allocatePorts } from "../base/ports.ts";
+import { until } from "../nodes/mod.ts";
 import { type S3Proxy, startS3Proxy } from "./proxy.ts";
 
 const START_TIMEOUT_MS = 180_000;

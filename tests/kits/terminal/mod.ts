@@ -6,8 +6,8 @@
 import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { runTool } from "../containers/mod.ts";
-import { REPOSITORY_ROOT } from "../docs/mod.ts";
 import { RUN_PGRAFT, until } from "../nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../repository.ts";
 
 /** The program that a test with a terminal needs. */
 export const TMUX_PROGRAM = "/usr/bin/tmux";

@@ -1,4 +1,9 @@
 import { join } from "node:path";
+import {
+  losesTheSite,
+  makesIncrementalBackup,
+  restoresAlone,
+} from "../../cluster/backup/steps.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
@@ -8,11 +13,6 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
-import {
-  losesTheSite,
-  makesIncrementalBackup,
-  restoresAlone,
-} from "../../cluster/backup/steps.ts";
 
 async function runArchiveTest(
   flags: Record<string, string>,

@@ -5,7 +5,7 @@ import {
   runStandLine,
   type Stand,
 } from "../../../cli/stand/mod.ts";
-import { BACKUPS_RESPONSE } from "../../../server/schemas/mod.ts";
+import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
 
 /** Throws unless the archive has no gap, and the present can be restored from it. */
 export async function checkChaosArchive(stand: Stand): Promise<void> {

@@ -4,7 +4,7 @@
  * @module
  */
 import { STAND_PORTS } from "../../../cli/stand/mod.ts";
-import type { WireConnection } from "../../kits/postgres/wire.ts";
+import type { WireConnection } from "../../kits/postgres/mod.ts";
 
 /** A statement that runs now and then. */
 export interface Chore {

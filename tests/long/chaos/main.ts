@@ -5,12 +5,11 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
+import { listenForDemoStop } from "../../../cli/demo/demo.ts";
 import {
   isMachineWhole,
   isolateStand,
-  listenForDemoStop,
   parseStandLayout,
   printStandEvidence,
   runStandLine,
@@ -18,7 +17,9 @@ import {
   StandRefusal,
   startStand,
 } from "../../../cli/stand/mod.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
 import {
   type ChaosRecorder,
   createChaosRecorder,
@@ -26,7 +27,6 @@ import {
 } from "./report.ts";
 import { type ChaosRound, chaosSchedule } from "./schedule.ts";
 import { startWorkloads } from "./workloads.ts";
-import { printToTerminal } from "../../bench/measure/terminal.ts";
 
 const USAGE = `Usage: deno task test:long chaos [options]   (as root)
 

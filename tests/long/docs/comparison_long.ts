@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
-import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the command of docs/comparison.md measures three faults, and pgraft loses no row", async () => {
   const script = docBlock("docs/comparison.md#compare", {

@@ -1,7 +1,8 @@
 import { assertMatch } from "@std/assert";
 import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
-import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const ignore = !canMakeNetworks();
 

@@ -1,6 +1,7 @@
 import { assertMatch } from "@std/assert";
 import { runTool } from "../../kits/containers/mod.ts";
-import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the README's first command shows a failover", async () => {
   const script = docBlock("README.md#demo", { demo: "demo --check" });

@@ -11,9 +11,10 @@ import {
   MACHINES_NEED,
   withMachines,
 } from "../../kits/docs/machines.ts";
-import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import {
   API_DOC_URL,
   type ApiExample,

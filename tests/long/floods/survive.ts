@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import type { ClusterNode } from "../../kits/nodes/cluster.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
+import type { ClusterNode } from "../../kits/nodes/mod.ts";
 import {
+  authorityFileOf,
   checkLedger,
   IMPATIENT,
   type Ledger,

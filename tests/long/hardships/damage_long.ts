@@ -1,4 +1,3 @@
-import { damageWal } from "../../../cli/stand/mod.ts";
 import {
   assertEquals,
   assertMatch,
@@ -7,8 +6,8 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
-import { type PgCluster, withPgCluster } from "../../kits/postgres/cluster.ts";
+import { damageWal } from "../../../cli/stand/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
@@ -20,7 +19,11 @@ import {
   walEndOf,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { signalPid } from "../../kits/postgres/processes.ts";
+import {
+  type PgCluster,
+  signalPid,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */

@@ -1,14 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   LONG_STATEMENT_MS,
   reportGap,
   testUnderLoad,
   untilTrouble,
 } from "../../kits/postgres/hardship_kit.ts";
-import type { PgNode } from "../../kits/postgres/node.ts";
-import type { WireConnection } from "../../kits/postgres/wire.ts";
+import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
 
 /** The catalogs that a login or a first statement reads, beside the shared ones. */
 const LOGIN_CATALOGS = [

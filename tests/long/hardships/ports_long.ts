@@ -1,6 +1,5 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
-import { withPgCluster } from "../../kits/postgres/cluster.ts";
 import {
   bothStandbys,
   freezeTitled,
@@ -10,6 +9,7 @@ import {
   untilTrouble,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
 import {
   type FaultUnderLoad,
   underLoad,

@@ -1,7 +1,6 @@
 import { assertEquals, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
-import { withPgCluster } from "../../kits/postgres/cluster.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   reportGap,
@@ -10,7 +9,7 @@ import {
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgNode } from "../../kits/postgres/node.ts";
+import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
 const PATIENT_READERS = {
   parameters: {

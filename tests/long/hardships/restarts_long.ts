@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
-import { withPgCluster } from "../../kits/postgres/cluster.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   reportGap,
   testUnderLoad,
@@ -9,6 +8,7 @@ import {
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 for (const how of ["stopped", "killed"]) {
   testUnderLoad(`all nodes that are ${how} at once come back in one epoch`, {

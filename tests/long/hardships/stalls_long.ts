@@ -6,8 +6,7 @@ import {
   assertRejects,
 } from "@std/assert";
 import { pause, present, systemClock } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
-import { withPgCluster } from "../../kits/postgres/cluster.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   freezeTitled,
@@ -18,8 +17,11 @@ import {
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgNode } from "../../kits/postgres/node.ts";
-import { signalPid } from "../../kits/postgres/processes.ts";
+import {
+  type PgNode,
+  signalPid,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {

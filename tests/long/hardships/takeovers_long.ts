@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   testUnderLoad,
 } from "../../kits/postgres/hardship_kit.ts";
-import { signalPid } from "../../kits/postgres/processes.ts";
+import { signalPid } from "../../kits/postgres/mod.ts";
 
 testUnderLoad(
   "R19: a promotion that takes two seconds is not aborted",

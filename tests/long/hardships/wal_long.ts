@@ -2,13 +2,12 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { removeIfThere } from "../../../base/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
-import { until } from "../../kits/nodes/until.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   finishSegments,
   makeTestTarget,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
-import { type PgCluster, withPgCluster } from "../../kits/postgres/cluster.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
@@ -23,7 +22,11 @@ import {
   runCtl,
   tryCtl,
 } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgNode } from "../../kits/postgres/node.ts";
+import {
+  type PgCluster,
+  type PgNode,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
 import {
   type FaultUnderLoad,
   underLoad,

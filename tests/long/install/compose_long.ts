@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import {
   assertNoRowLost,
@@ -13,6 +12,7 @@ import {
   untilContainersServe,
 } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import type { WireAddress } from "../../kits/postgres/mod.ts";
 
 function nodesOf({ project }: DockerShell): TestContainer[] {

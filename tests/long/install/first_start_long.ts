@@ -2,17 +2,15 @@ import { present } from "../../../base/mod.ts";
 import {
   assertNoRowLost,
   buildTestImage,
-  startRoutedLedger,
-  TEST_IMAGE,
-  untilContainersServe,
-} from "../../kits/containers/pgraft_image.ts";
-import {
   containerTest,
   createEngineObject,
   podman,
   startContainer,
+  startRoutedLedger,
+  TEST_IMAGE,
   type TestContainer,
-} from "../../kits/containers/engine.ts";
+  untilContainersServe,
+} from "../../kits/containers/mod.ts";
 
 const SECRET = "only-for-this-test-0123456789abcdef";
 const NAMES = ["pg1", "pg2", "pg3"];

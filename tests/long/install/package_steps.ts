@@ -1,5 +1,5 @@
 import { runTool } from "../../kits/containers/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** A temporary folder for packages. Disposal removes it. */
 export interface PackageFolder extends AsyncDisposable {

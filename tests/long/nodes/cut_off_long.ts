@@ -1,6 +1,6 @@
 import { assert } from "@std/assert";
-import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";
 import { join } from "node:path";
+import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";
 
 const STORY = join(import.meta.dirname ?? ".", "cut_off_scenario.ts");
 

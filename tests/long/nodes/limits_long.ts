@@ -1,11 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
   makeAuthority,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import {
-  allocatePorts,
   giveToNodes,
   RUN_PGRAFT,
   startProcess,

@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import { canSetClocks, withClocks } from "../../kits/nodes/clock_kit.ts";
-import { allocatePorts, withCluster } from "../../kits/nodes/mod.ts";
+import { withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 Deno.test({

@@ -1,10 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, sendSignal } from "../../../base/mod.ts";
-import { docBlock, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { openInitShell } from "../../kits/nodes/init_kit.ts";
-import { allocatePorts, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** Makes `pgraft` the packages' launcher. Its `deno` runs the program under test in place of the bundle. */
 async function installLauncher(root: string): Promise<void> {

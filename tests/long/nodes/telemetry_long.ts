@@ -1,11 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import {
-  allocatePorts,
-  RUN_PGRAFT,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { RUN_PGRAFT, until, withCluster } from "../../kits/nodes/mod.ts";
 
 const TRACE = "0af7651916cd43dd8448eb211c80319c";
 const CALLER = "b7ad6b7169203331";

@@ -2,13 +2,13 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import tls from "node:tls";
 import { present } from "../../../base/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import {
   makeAuthority,
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import {
-  allocatePorts,
   giveToNodes,
   type ManagedProcess,
   RUN_PGRAFT,

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
 import { join } from "node:path";
+import { until } from "../../kits/nodes/mod.ts";
 import { ownerOf, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
   commandLineOf,

@@ -1,15 +1,18 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 import {
   makeAuthority,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
-import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { connectPostgres } from "../../kits/postgres/wire.ts";
+import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import {
+  authorityFileOf,
+  connectPostgres,
+  type PgCluster,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
 import {
   ALERT_RULES,
   DASHBOARD_ROWS,

@@ -28,7 +28,6 @@ import {
   makeAuthority,
   replaceFiles,
 } from "../../kits/certificates/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   makeTestTarget,
@@ -42,6 +41,7 @@ import {
   startLedger,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const PICTURES = join(REPOSITORY_ROOT, "dist", "page");
 const DAY_MS = 86_400_000;

@@ -7,10 +7,13 @@ import {
   startProcess,
   until,
 } from "../../kits/nodes/mod.ts";
-import { authorityFileOf } from "../../kits/postgres/cluster.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import {
+  authorityFileOf,
+  type PgCluster,
+  TEST_PASSWORD,
+} from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
 import {
   openTestSession,

@@ -1,8 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
-import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { readProcessStat } from "../../../base/mod.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
   type PgNode,
   signalPid,

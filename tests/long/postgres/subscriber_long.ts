@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import type { DoctorJson } from "../../../server/schemas/mod.ts";
+import type { DoctorJson } from "../../../server/health/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgNode, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";

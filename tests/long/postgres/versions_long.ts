@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readControl } from "../../../pg/instance/mod.ts";
+import { speaksSql } from "../../cluster/sql/majors.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -9,7 +10,6 @@ import {
   runScenarios,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { speaksSql } from "../../cluster/sql/majors.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 3;

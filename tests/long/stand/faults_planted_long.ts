@@ -1,8 +1,8 @@
 import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { runTool } from "../../kits/containers/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
 import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
 
 const PROGRAM = [
@@ -14,7 +14,7 @@ const PROGRAM = [
   "pg",
   "raft",
   "server",
-  "std",
+  "tests/std",
 ];
 /** Whether a bug shows may depend on timing. */
 const MAX_RUNS = 5;

@@ -15,7 +15,7 @@ import {
   timelineEndLsn,
   type WalArchive,
 } from "../../../pg/archive/mod.ts";
-import { Violation } from "../raft/checks.ts";
+import { Violation } from "../raft/mod.ts";
 import {
   type ArchiveSim,
   committedArchive,

@@ -3,7 +3,7 @@ import {
   headOfHistory,
   timelineEndLsn,
 } from "../../../pg/archive/mod.ts";
-import { chance, pickRandom, randomBetween, schedule } from "../raft/world.ts";
+import { chance, pickRandom, randomBetween, schedule } from "../raft/mod.ts";
 import { startArchiveProcess } from "./member.ts";
 import {
   type ArchiveSim,

@@ -5,7 +5,8 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { numbersBetween } from "../../../base/mod.ts";
-import { parseIntegerOption, rejectUnknownOption } from "../raft/arguments.ts";
+import { rejectUnknownOption } from "../raft/arguments.ts";
+import { parseIntegerOption } from "../raft/mod.ts";
 import { simulateArchive } from "./run.ts";
 
 const DEFAULT_SEEDS = 200;

@@ -18,7 +18,7 @@ import {
   uploadWalObjects,
   whyNotDelete,
 } from "../../../pg/archive/mod.ts";
-import { chance, randomBetween } from "../raft/world.ts";
+import { chance, randomBetween } from "../raft/mod.ts";
 import {
   type ArchiveProcess,
   type ArchiveSim,

@@ -6,7 +6,7 @@ import {
   type WalArchive,
   type WalHistory,
 } from "../../../pg/archive/mod.ts";
-import { traceLine, type World } from "../raft/world.ts";
+import { traceLine, type World } from "../raft/mod.ts";
 
 /** Small, so that a run fills many. */
 export const SIM_SEGMENT_BYTES = 4096;

@@ -4,8 +4,13 @@ import {
   type ArchiveCommand,
   type ObjectStore,
 } from "../../../pg/archive/mod.ts";
-import { Violation } from "../raft/checks.ts";
-import { chance, randomBetween, schedule, traceLine } from "../raft/world.ts";
+import {
+  chance,
+  randomBetween,
+  schedule,
+  traceLine,
+  Violation,
+} from "../raft/mod.ts";
 import {
   type ArchiveProcess,
   type ArchiveSim,

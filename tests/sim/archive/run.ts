@@ -8,7 +8,7 @@ import {
   runNext,
   schedule,
   type World,
-} from "../raft/world.ts";
+} from "../raft/mod.ts";
 import { checkArchive, checkHealedArchive } from "./checks.ts";
 import {
   MAX_ARCHIVE_FAULT_MS,

@@ -9,7 +9,8 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
-import { parseIntegerOption, rejectUnknownOption } from "../raft/arguments.ts";
+import { rejectUnknownOption } from "../raft/arguments.ts";
+import { parseIntegerOption } from "../raft/mod.ts";
 import { simulatePg } from "./run.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
 

@@ -18,7 +18,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A restore uses what a former primary wrote after the fork",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/archived_wal.ts",
+      file: "pg/archive/wal.ts",
       old: "if (endLsn > 0) return endLsn;",
       new: "if (endLsn > 0) return Infinity;",
     }],
@@ -28,7 +28,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "An upload counts as soon as it has begun",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/upload.ts",
+      file: "pg/archive/wal.ts",
       old: "await store.create(walObjectKey(object), bytes);",
       new: "store.create(walObjectKey(object), bytes).catch(() => {});",
     }],
@@ -48,7 +48,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
     edits: [{
-      file: "pg/archive/schedule.ts",
+      file: "pg/archive/catalog.ts",
       old: "needed.add(parent);",
       new: "continue;",
     }, {
@@ -73,7 +73,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "Each segment of a backlog promises the time of the last one",
     standsFor: "A promised time has all commits before it",
     edits: [{
-      file: "pg/archive/upload.ts",
+      file: "pg/archive/wal.ts",
       old: "endLsn === flushed.lsn ? flushed.atMs : position.atMs",
       new: "flushed.atMs",
     }],
@@ -103,7 +103,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A restore leaves out the shared WAL in a timeline that has lost",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/archived_wal.ts",
+      file: "pg/archive/wal.ts",
       old: "if (endLsn > 0) return endLsn;",
       new: "return endLsn;",
     }],

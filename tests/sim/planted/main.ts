@@ -1,10 +1,10 @@
 import { parseArgs } from "@std/cli/parse-args";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { ARCHIVE_BUGS } from "./archive.ts";
 import { PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
 import { type Trial, tryBug } from "./trial.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
 /** How many bugs are tried at the same time. */

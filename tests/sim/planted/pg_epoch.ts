@@ -236,7 +236,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R3, R15",
     edits: [
       {
-        file: "pg/cluster/copies.ts",
+        file: "pg/cluster/rules.ts",
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
@@ -280,7 +280,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary that is cut off stays open.",
     standsFor: "R28",
     edits: [{
-      file: "pg/policy/self_fence.ts",
+      file: "pg/policy/plan_primary.ts",
       old: "  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;",
       new: "  return lonelyMs < 0 && unacknowledgedMs >= limitMs;",
     }],
@@ -291,7 +291,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary closes though its standbys acknowledge.",
     standsFor: "R28",
     edits: [{
-      file: "pg/policy/self_fence.ts",
+      file: "pg/policy/plan_primary.ts",
       old: "  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;",
       new: "  return lonelyMs >= limitMs && unacknowledgedMs >= 0;",
     }],
@@ -315,7 +315,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       "A primary makes the checkpoint that others need for a rewind only once it is open.",
     standsFor: "T17, R20",
     edits: [{
-      file: "pg/policy/checkpointing.ts",
+      file: "pg/policy/local_copy.ts",
       old: "  return isOpen || isAwaited;",
       new: "  return isOpen && (isOpen || isAwaited);",
     }],

@@ -57,7 +57,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
       "A primary that has crashed wins without a look at the members that are starting.",
     standsFor: "R38",
     edits: [{
-      file: "pg/policy/damage.ts",
+      file: "pg/policy/choose_winner.ts",
       old: "if (phaseMs >= EVIDENCE_WAIT_MS) return [];",
       new: "if (phaseMs >= 0) return [];",
     }],
@@ -68,7 +68,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary with less WAL than its standby still covers its rule.",
     standsFor: "R38",
     edits: [{
-      file: "pg/policy/damage.ts",
+      file: "pg/policy/choose_winner.ts",
       old: "comparePositions(primary.position, sent) >= 0",
       new: "primary.position.lsn >= 0",
     }],

@@ -1,11 +1,11 @@
 import { assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { ARCHIVE_BUGS } from "./archive.ts";
 import { patchedFiles } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
 import { STAND_BUGS } from "./stand.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
 

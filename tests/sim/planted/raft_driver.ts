@@ -8,7 +8,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "duplicate on retry",
     edits: [
       {
-        file: "raft/driver/applier.ts",
+        file: "raft/node/applier.ts",
         old: `const result = admission.kind === "duplicate"`,
         new:
           `const result = admission.kind === "duplicate" && admission.result === null`,
@@ -23,7 +23,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "duplicate on retry: the window does not protect",
     edits: [
       {
-        file: "raft/driver/sessions.ts",
+        file: "raft/node/sessions.ts",
         old: "if (id.sequence < session.ackedBelow) {",
         new: "if (id.sequence < 0) {",
       },
@@ -36,7 +36,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "refused proposal told as certain",
     edits: [
       {
-        file: "raft/driver/proposals.ts",
+        file: "raft/node/proposals.ts",
         old: "waiter.open &= ~(1 << attempt);",
         new: "waiter.open = 0;",
       },
@@ -49,7 +49,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: 'fsync failure retried and "succeeds"',
     edits: [
       {
-        file: "raft/driver/persister.ts",
+        file: "raft/node/driver.ts",
         old: `    if (error) {
       ports.fail(error);
       return;
@@ -66,7 +66,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "overlapping appends in one write",
     edits: [
       {
-        file: "raft/driver/persister.ts",
+        file: "raft/node/driver.ts",
         old:
           `      entries.length = Math.min(entries.length, Math.max(0, from - start));
 `,
@@ -82,7 +82,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "hard state and entries out of step",
     edits: [
       {
-        file: "raft/driver/persister.ts",
+        file: "raft/node/driver.ts",
         old: "hardState = batch.hardState ?? hardState;",
         new: "hardState = hardState ?? batch.hardState;",
       },

@@ -121,7 +121,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     standsFor: "dissertation §6.2: a stale leader never steps down",
     edits: [
       {
-        file: "raft/core/timers.ts",
+        file: "raft/core/step.ts",
         old: "return heardAtMs + core.options.electionTimeoutMs;",
         new: "return heardAtMs + Infinity;",
       },

@@ -142,7 +142,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     standsFor: "a witness leads only when nobody else can",
     edits: [
       {
-        file: "raft/core/timers.ts",
+        file: "raft/core/step.ts",
         old: `    yieldAsWitness(core, leader);
 `,
         new: "",

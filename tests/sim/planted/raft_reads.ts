@@ -39,7 +39,7 @@ export const READ_BUGS: readonly PlantedBug[] = [
     standsFor: "re-used read request id",
     edits: [
       {
-        file: "raft/driver/driver.ts",
+        file: "raft/node/driver.ts",
         old: "createReads(1 + randomBelow(ports.random, 0x7fffffff))",
         new: "createReads(1)",
       },
@@ -52,7 +52,7 @@ export const READ_BUGS: readonly PlantedBug[] = [
     standsFor: "read served before apply reached the read index",
     edits: [
       {
-        file: "raft/driver/driver.ts",
+        file: "raft/node/driver.ts",
         old: "answerReads(reads, applier.restoring ? 0 : applier.applied);",
         new: "answerReads(reads, Infinity);",
       },

@@ -138,12 +138,6 @@ function matchesOfVoters(`,
 `,
         new: "",
       },
-      {
-        file: "raft/core/heartbeat.ts",
-        old: `import { probeIfStalled } from "./replication.ts";
-`,
-        new: "",
-      },
     ],
     seeds: 20,
   },

@@ -9,14 +9,14 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "stale snapshot rewinds the state",
     edits: [
       {
-        file: "raft/core/snapshot_receive.ts",
+        file: "raft/core/snapshots.ts",
         old: `  if (core.receiving?.stage === "installing") return;
   if (snapshot.index <= core.commit) {`,
         new: `  if (core.receiving?.stage === "installing") return;
   if (snapshot.index <= 0) {`,
       },
       {
-        file: "raft/core/snapshot_receive.ts",
+        file: "raft/core/snapshots.ts",
         old: `  receiving.stage = "idle";
   if (snapshot.index <= core.commit) {`,
         new: `  receiving.stage = "idle";
@@ -32,7 +32,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "sessions are part of the replicated state (dissertation §6.3)",
     edits: [
       {
-        file: "raft/driver/snapshots.ts",
+        file: "raft/node/snapshots.ts",
         old: "snapshotSessions(applier.sessions)",
         new: "snapshotSessions({ sessions: new Map() })",
       },
@@ -46,7 +46,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "log compacted beyond what a snapshot covers",
     edits: [
       {
-        file: "raft/core/compaction.ts",
+        file: "raft/core/snapshots.ts",
         old:
           "compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));",
         new:
@@ -61,7 +61,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "stale snapshot response",
     edits: [
       {
-        file: "raft/core/snapshot_send.ts",
+        file: "raft/core/snapshots.ts",
         old: "recordAck(progress, response.index);",
         new: "recordAck(progress, core.snapshot?.index ?? response.index);",
       },
@@ -74,7 +74,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "snapshot races with append",
     edits: [
       {
-        file: "raft/core/snapshot_receive.ts",
+        file: "raft/core/snapshots.ts",
         old:
           "const keepLog = termAt(core.log, snapshot.index) === snapshot.term;",
         new: "const keepLog = termAt(core.log, snapshot.index) !== undefined;",
@@ -89,7 +89,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "partially received snapshot used",
     edits: [
       {
-        file: "raft/core/snapshot_receive.ts",
+        file: "raft/core/snapshots.ts",
         old: `  return receiving !== null && receiving.from === chunk.from &&
     receiving.term === chunk.term &&
     receiving`,
@@ -105,7 +105,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "repeated snapshot chunk",
     edits: [
       {
-        file: "raft/core/snapshot_receive.ts",
+        file: "raft/core/snapshots.ts",
         old: "  if (offset !== receiving.offset) {",
         new: "  if (offset > receiving.offset) {",
       },
@@ -119,7 +119,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "applied index not atomic with the state",
     edits: [
       {
-        file: "raft/driver/applier.ts",
+        file: "raft/node/applier.ts",
         old:
           "if (applier.restoring || applier.applied >= core.commit) return false;",
         new: "if (applier.applied >= core.commit) return false;",
@@ -134,13 +134,13 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "log released in the wrong order around an install",
     edits: [
       {
-        file: "raft/driver/driver.ts",
+        file: "raft/node/driver.ts",
         old: "    if (keepLog) return finish();",
         new: `    finish();
     if (keepLog) return;`,
       },
       {
-        file: "raft/driver/driver.ts",
+        file: "raft/node/driver.ts",
         old:
           `persister.queue.push({ kind: "reset", index, term, done: finish });`,
         new:

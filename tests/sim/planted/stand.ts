@@ -2,7 +2,7 @@ import type { PlantedBug } from "./patch.ts";
 
 /** A bug in code that the simulators replace, so that only real faults reach it. */
 export interface StandBug extends Pick<PlantedBug, "name" | "edits"> {
-  /** The script in examples/faults that must fail. */
+  /** The script in docs/examples/faults that must fail. */
   readonly script: string;
 }
 
@@ -38,7 +38,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "readWalEnd(",
   ]),
   bug("fence_trusts_the_clock", "clock-jumps", [
-    "pg/agent/leader_contact.ts",
+    "pg/agent/latest_view.ts",
     "hasLeader()) contact.leaderSeenAtMs = nowMs",
     "hasLeader()) contact.leaderSeenAtMs = Date.now()",
   ], [
@@ -57,7 +57,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     '["fsync", "off"]',
   ]),
   bug("raft_log_not_synced", "any-majority", [
-    "raft/file/log_writer.ts",
+    "raft/log/log_writer.ts",
     "log.file.syncData()",
     "Promise.resolve()",
   ]),

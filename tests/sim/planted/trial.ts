@@ -7,7 +7,7 @@ const NEEDED = [
   "pg",
   "raft",
   "tests/sim",
-  "std",
+  "tests/std",
   "deno.json",
   "deno.lock",
 ];

@@ -14,7 +14,7 @@ import {
   type NodeId,
   type Term,
   termAt,
-} from "../../../raft/core/mod.ts";
+} from "../../../raft/mod.ts";
 
 /** Thrown when the simulated cluster violates an invariant. */
 export class Violation extends Error {

@@ -1,7 +1,8 @@
-import { addProposal, addRead } from "../../../raft/driver/mod.ts";
+import { addProposal } from "../../../raft/node/proposals.ts";
+import { addRead } from "../../../raft/node/reads.ts";
 import { Violation } from "./checks.ts";
-import type { SimCluster, SimNode } from "./node.ts";
 import type { SimOperation } from "./machine.ts";
+import type { SimCluster, SimNode } from "./node.ts";
 import {
   chance,
   pickRandom,

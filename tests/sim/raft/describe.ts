@@ -5,7 +5,7 @@ import {
   lastTerm,
   latestConfiguration,
   type Message,
-} from "../../../raft/core/mod.ts";
+} from "../../../raft/mod.ts";
 
 /** Describes a node in one line, for traces and failed checks. */
 export function describeCore(core: Core): string {

@@ -1,16 +1,15 @@
 import { invariant, present } from "../../../base/mod.ts";
 import type {
-  DiskSnapshotWriter,
-  DriverDisk,
-} from "../../../raft/driver/mod.ts";
-import type {
   Entry,
   HardState,
   Index,
+  LogBatch,
+  LogIdentity,
   SnapshotMeta,
+  StoredLog,
   Term,
-} from "../../../raft/core/mod.ts";
-import type { LogBatch, LogIdentity, StoredLog } from "../../../raft/mod.ts";
+} from "../../../raft/mod.ts";
+import type { DiskSnapshotWriter, DriverDisk } from "../../../raft/node/mod.ts";
 import { chance, randomBetween, schedule, type World } from "./world.ts";
 
 /** An injected disk fault. It is the only node error that does not indicate a bug. */

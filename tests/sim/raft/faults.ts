@@ -6,8 +6,8 @@ import {
   memberOf,
   type NodeId,
   votersOf,
-} from "../../../raft/core/mod.ts";
-import { enqueueInput, snapshotNow } from "../../../raft/driver/mod.ts";
+} from "../../../raft/mod.ts";
+import { enqueueInput, snapshotNow } from "../../../raft/node/driver.ts";
 import { startBackgroundReads } from "./clients.ts";
 import { createDisk } from "./disk.ts";
 import {

@@ -8,7 +8,7 @@ import {
   type Term,
   termAt,
   votersOf,
-} from "../../../raft/core/mod.ts";
+} from "../../../raft/mod.ts";
 import { Violation } from "./checks.ts";
 import type { SimDisk } from "./disk.ts";
 

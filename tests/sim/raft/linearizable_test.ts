@@ -1,17 +1,19 @@
 import { assert, assertEquals } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
+import type {
+  CompletedOperation,
+  HistoryOperation,
+  SequentialModel,
+} from "./history.ts";
+import { checkLinearizable } from "./linearizable.ts";
 import {
-  checkLinearizable,
-  type CompletedOperation,
   createKvModel,
   createLogModel,
-  type HistoryOperation,
   type KvInput,
   type KvOutput,
   type LogModelInput,
   type LogModelOutput,
-  type SequentialModel,
-} from "./mod.ts";
+} from "./linearizable_models.ts";
 
 type KvOperation = HistoryOperation<KvInput, KvOutput>;
 type LogOperation = HistoryOperation<LogModelInput, LogModelOutput>;

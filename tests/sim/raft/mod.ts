@@ -3,7 +3,14 @@
  *
  * @module
  */
-export type * from "./history.ts";
+export { ArgumentsError, parseIntegerOption } from "./arguments.ts";
+export { Violation } from "./checks.ts";
+export type {
+  CompletedOperation,
+  HistoryOperation,
+  SequentialModel,
+  UnknownOperation,
+} from "./history.ts";
 export {
   checkLinearizable,
   type LinearizableOptions,
@@ -19,10 +26,8 @@ export {
   type LogModelOutput,
 } from "./linearizable_models.ts";
 export type { DeadEnd } from "./linearizable_search.ts";
-export { ArgumentsError, parseIntegerOption } from "./arguments.ts";
-export { Violation } from "./checks.ts";
-export { type SimOptions, type SimReport, simulate } from "./run.ts";
 export { runSimulator } from "./main.ts";
+export { type SimOptions, type SimReport, simulate } from "./run.ts";
 export {
   chance,
   createWorld,

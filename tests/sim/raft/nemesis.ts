@@ -1,4 +1,4 @@
-import type { NodeId } from "../../../raft/core/mod.ts";
+import type { NodeId } from "../../../raft/mod.ts";
 import { setRaftLinkCut } from "./network.ts";
 import {
   crashNode,

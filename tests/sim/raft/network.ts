@@ -1,4 +1,4 @@
-import type { Message, NodeId } from "../../../raft/core/mod.ts";
+import type { Message, NodeId } from "../../../raft/mod.ts";
 import { chance, randomBetween, schedule, type World } from "./world.ts";
 
 /** The maximum delay of a late message. */

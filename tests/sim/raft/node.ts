@@ -5,14 +5,14 @@ import {
   type Message,
   type NodeId,
   votersOf,
-} from "../../../raft/core/mod.ts";
+} from "../../../raft/mod.ts";
 import {
   createDriver,
   type Driver,
   enqueueInput,
   runDriver,
   wakeAtMs,
-} from "../../../raft/driver/mod.ts";
+} from "../../../raft/node/driver.ts";
 import {
   checkApply,
   checkCounters,
@@ -22,6 +22,7 @@ import {
   noteStart,
   type RaftChecks,
 } from "./checks.ts";
+import { describeMessage } from "./describe.ts";
 import {
   crashDisk,
   DiskFault,
@@ -51,7 +52,6 @@ import {
   traceLine,
   type World,
 } from "./world.ts";
-import { describeMessage } from "./describe.ts";
 
 /** A simulated node: a persistent disk, and a process that crashes and restarts. */
 export interface SimNode {

@@ -7,11 +7,12 @@ import {
   encodeConfiguration,
   type Member,
   memberOf,
-} from "../../../raft/core/mod.ts";
-import { addProposal } from "../../../raft/driver/mod.ts";
+} from "../../../raft/mod.ts";
+import { addProposal } from "../../../raft/node/proposals.ts";
 import { checkCalls } from "./check_calls.ts";
 import { checkLogsMatch, createRaftChecks, Violation } from "./checks.ts";
 import { type RaftSimClients, startRaftSimClients } from "./clients.ts";
+import { describeCore } from "./describe.ts";
 import { createDisk } from "./disk.ts";
 import { startNemesis } from "./faults.ts";
 import { findSimLeader, type Nemesis, reviveSimNode } from "./nemesis.ts";
@@ -30,7 +31,6 @@ import {
   runNext,
   traceLine,
 } from "./world.ts";
-import { describeCore } from "./describe.ts";
 
 /** Options of {@linkcode simulate}. */
 export interface SimOptions {

@@ -1,5 +1,5 @@
-import { lastIndex } from "../../../raft/core/mod.ts";
-import { enqueueInput } from "../../../raft/driver/mod.ts";
+import { lastIndex } from "../../../raft/mod.ts";
+import { enqueueInput } from "../../../raft/node/driver.ts";
 import { startBackgroundReads } from "./clients.ts";
 import {
   findSimLeader,

@@ -1,7 +1,7 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import { join } from "node:path";
-import { checkArchitecture, describeRuleViolation } from "./mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { checkArchitecture, describeRuleViolation } from "./mod.ts";
 
 const NOT_SOURCES = new Set(["node_modules", "dist", "coverage"]);
 

@@ -1,9 +1,7 @@
-import {
-  apiRoutes,
-  createWatchHub,
-  type NodeContext,
-} from "../../../server/api/mod.ts";
-import { RIGHTS } from "../../../server/request/mod.ts";
+import { apiRoutes } from "../../../server/all_routes.ts";
+import type { NodeContext } from "../../../server/context.ts";
+import { createWatchHub } from "../../../server/kv/watch.ts";
+import { RIGHTS } from "../../../server/platform/http/problem.ts";
 
 /** The document that contains the table. */
 const PATH = new URL("../../../docs/security.md", import.meta.url);

@@ -3,7 +3,8 @@ import { globSync } from "node:fs";
 import { join } from "node:path";
 import { withCtlReference } from "../../kits/cli/reference_kit.ts";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
-import { docBlocks, REPOSITORY_ROOT } from "../../kits/docs/mod.ts";
+import { docBlocks } from "../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { parseApiExamples } from "./api_reference/markdown.ts";
 
 const find = (pattern: string): string[] =>

@@ -6,7 +6,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("docs/faults.md has every command and every script", async () => {
   const page = await Deno.readTextFile(join(REPOSITORY_ROOT, "docs/faults.md"));
-  const scripts = join(REPOSITORY_ROOT, "examples/faults");
+  const scripts = join(REPOSITORY_ROOT, "docs/examples/faults");
   assert(page.includes(standHelp()));
   for (const name of await listNames(scripts)) {
     await readStandScript(join(scripts, name));

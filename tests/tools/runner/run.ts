@@ -2,13 +2,14 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { readTextFileIfExists } from "../../../base/mod.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
-import { findSharedPostgres } from "../../../server/postgres/mod.ts";
-import {
-  BUNDLE_VARIABLE,
-  LANE_VARIABLE,
-  nodeUser,
-} from "../../kits/nodes/mod.ts";
+import { findSharedPostgres } from "../../../server/ha/local_postgres.ts";
+import { LANE_VARIABLE } from "../../kits/base/ports.ts";
+import { LONG_VARIABLE } from "../../kits/long.ts";
+import { BUNDLE_VARIABLE, nodeUser } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
+import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
+import { pidsInDirectory } from "../../kits/postgres/mod.ts";
+import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import type { Job } from "./groups.ts";
 import { findMemory } from "./memory.ts";
@@ -20,10 +21,6 @@ import {
   readReport,
   type TestCase,
 } from "./report.ts";
-import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
-import { LONG_VARIABLE } from "../../kits/long.ts";
-import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
-import { pidsInDirectory } from "../../kits/postgres/mod.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */

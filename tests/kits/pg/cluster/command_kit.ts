@@ -1,13 +1,11 @@
-import type {
-  AttemptCommand,
-  BootstrapDatabaseCommand,
-  ClusterCommand,
-  RegisterCommand,
-} from "../../../../pg/cluster/commands.ts";
 import {
+  type AttemptCommand,
+  type BootstrapDatabaseCommand,
+  type ClusterCommand,
   type ClusterState,
   EMPTY_STATE,
-} from "../../../../pg/cluster/types.ts";
+  type RegisterCommand,
+} from "../../../../pg/cluster/mod.ts";
 import { applyAccepted } from "./state_kit.ts";
 
 /** A command that registers a member. */

@@ -1,20 +1,18 @@
 import { invariant } from "../../../../base/mod.ts";
-import type {
-  ClusterCommand,
-  GrantCommand,
-} from "../../../../pg/cluster/commands.ts";
-import { applyCommand } from "../../../../pg/cluster/reducer.ts";
 import {
+  applyCommand,
+  type ClusterCommand,
   type ClusterState,
   type Copy,
   type DataMember,
   EMPTY_STATE,
   type Grant,
+  type GrantCommand,
   type MemberId,
   NO_TAGS,
   type SyncRule,
   type Tags,
-} from "../../../../pg/cluster/types.ts";
+} from "../../../../pg/cluster/mod.ts";
 
 /** A member's copy. The default incarnation is ten times the member's id. */
 export function copy(id: MemberId, incarnation = id * 10): Copy {

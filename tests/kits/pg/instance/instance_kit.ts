@@ -1,19 +1,20 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { freePort } from "../../base/ports.ts";
 import { findAccount, pollUntil, systemClock } from "../../../../base/mod.ts";
-import { NO_CONTENT } from "../../../../pg/instance/bootstrap_content.ts";
-import { INSTANCE_POLL_MS } from "../../../../pg/instance/instance_context.ts";
 import {
   createInstance,
   createScramVerifier,
   findBinaries,
   type Instance,
+  INSTANCE_POLL_MS,
   type InstanceOptions,
+  NO_CONTENT,
+  pidsIn,
   type ReplicationRoles,
   type ServerFileSettings,
+  titleOf,
 } from "../../../../pg/instance/mod.ts";
-import { pidsIn, titleOf } from "../../../../pg/instance/processes.ts";
+import { freePort } from "../../base/ports.ts";
 import {
   noteSharedMemory,
   removeSharedMemory,

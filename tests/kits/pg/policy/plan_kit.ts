@@ -1,13 +1,12 @@
 import type { ClusterState } from "../../../../pg/cluster/mod.ts";
-import { plan } from "../../../../pg/policy/plan.ts";
-import { type AgentStep, isWaiting } from "../../../../pg/policy/steps.ts";
-import type { LocalView } from "../../../../pg/policy/view.ts";
 import {
-  applyAccepted,
-  copy,
-  cutStandby,
-  primaryServer,
-} from "./policy_kit.ts";
+  type AgentStep,
+  isWaiting,
+  type LocalView,
+  plan,
+} from "../../../../pg/policy/mod.ts";
+import { applyAccepted, copy } from "../cluster/state_kit.ts";
+import { cutStandby, primaryServer } from "./policy_kit.ts";
 
 /** The next step's kind. */
 export function nextStepKind(

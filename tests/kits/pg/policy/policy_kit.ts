@@ -1,31 +1,40 @@
-import { beginRecord } from "../../../../pg/cluster/history.ts";
 import {
+  beginRecord,
   type ClusterState,
   type EpochEndReason,
   type MemberId,
   roleName,
   slotName,
 } from "../../../../pg/cluster/mod.ts";
-import type {
-  AgentReport,
-  Observation,
-  PolicyInput,
-  PolicySettings,
-  PrimaryReport,
-} from "../../../../pg/policy/report.ts";
 import {
+  type AgentReport,
   type DurableState,
   EMPTY_DURABLE_STATE,
   type LocalView,
   type Logins,
+  type Observation,
+  type PolicyInput,
+  type PolicySettings,
+  type PrimaryReport,
   type PrimaryServer,
   type RenderedState,
   type StandbyServer,
-} from "../../../../pg/policy/view.ts";
+} from "../../../../pg/policy/mod.ts";
 import { copy, member } from "../cluster/state_kit.ts";
-
-export type { RenderedState };
-export * from "../cluster/state_kit.ts";
+export type { RenderedState } from "../../../../pg/policy/mod.ts";
+export {
+  applyAccepted,
+  applyRefused,
+  copy,
+  grantAt,
+  grantCommand,
+  grantedState,
+  member,
+  membersById,
+  openState,
+  rule,
+  sealingState,
+} from "../cluster/state_kit.ts";
 
 /** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
 export const POLICY_SETTINGS: PolicySettings = {

@@ -4,17 +4,14 @@ import {
   type ClusterState,
   type Tags,
 } from "../../../../pg/cluster/mod.ts";
-import { decide } from "../../../../pg/policy/decide.ts";
-import type { Observation } from "../../../../pg/policy/report.ts";
+import { decide, type Observation } from "../../../../pg/policy/mod.ts";
 import {
-  alive,
   member,
   membersById,
-  policyInput,
   rule,
-  sealedReport,
   sealingState,
-} from "./policy_kit.ts";
+} from "../cluster/state_kit.ts";
+import { alive, policyInput, sealedReport } from "./policy_kit.ts";
 
 /** The leader's observations, by member id. */
 export type ObservedMembers = Record<number, Observation>;

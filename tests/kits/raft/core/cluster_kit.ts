@@ -1,42 +1,34 @@
 /** A group of Raft cores in one thread, with a synchronous network and disks whose writes a test can delay. */
 import { invariant, present } from "../../../../base/mod.ts";
 import {
+  type Configuration,
   configurationAt,
+  type Core,
+  type CoreInput,
+  type CoreOptions,
+  createCore,
   decodeConfiguration,
-} from "../../../../raft/core/configuration.ts";
-import { drain } from "../../../../raft/core/drain.ts";
-import type {
-  CoreInput,
-  Effects,
-  MembershipOutcome,
-  PersistBatch,
-  ReadOutcome,
-  RefusedProposal,
-  SnapshotCommand,
-  TransferOutcome,
-} from "../../../../raft/core/effects.ts";
-import type { CoreOptions } from "../../../../raft/core/limits.ts";
-import {
+  drain,
+  type Effects,
+  type Entry,
   entryAt,
   entrySize,
+  type Index,
   lastIndex,
-  termAt,
-} from "../../../../raft/core/log.ts";
-import type { Message } from "../../../../raft/core/messages.ts";
-import {
-  type Core,
-  createCore,
   localMember,
-} from "../../../../raft/core/state.ts";
-import { step } from "../../../../raft/core/step.ts";
-import type {
-  Configuration,
-  Entry,
-  Index,
-  NodeId,
-  SnapshotMeta,
-  Term,
-} from "../../../../raft/core/types.ts";
+  type MembershipOutcome,
+  type Message,
+  type NodeId,
+  type PersistBatch,
+  type ReadOutcome,
+  type RefusedProposal,
+  type SnapshotCommand,
+  type SnapshotMeta,
+  step,
+  type Term,
+  termAt,
+  type TransferOutcome,
+} from "../../../../raft/mod.ts";
 import {
   emptyDisk,
   TEST_OPTIONS,
@@ -44,8 +36,17 @@ import {
   type TestDisk,
   testDisk,
 } from "./fixtures.ts";
-
-export * from "./fixtures.ts";
+export {
+  configurationEntry,
+  emptyDisk,
+  termsOf,
+  TEST_OPTIONS,
+  testConfiguration,
+  type TestDisk,
+  testDisk,
+  testEntry,
+  testMessage,
+} from "./fixtures.ts";
 
 /** A node and its recorded effects. */
 export interface CoreTestNode {

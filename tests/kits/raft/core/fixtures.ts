@@ -1,21 +1,20 @@
 /** Fixtures for tests of the core: options, configurations, entries, disks and messages. */
-import { encodeConfiguration } from "../../../../raft/core/configuration.ts";
 import {
+  type Configuration,
+  type Core,
   type CoreOptions,
   DEFAULT_CORE_OPTIONS,
-} from "../../../../raft/core/limits.ts";
-import type { Message, MessageBody } from "../../../../raft/core/messages.ts";
-import type { Core } from "../../../../raft/core/state.ts";
-import type {
-  Configuration,
-  Entry,
-  HardState,
-  Index,
-  Member,
-  NodeId,
-  SnapshotMeta,
-  Term,
-} from "../../../../raft/core/types.ts";
+  encodeConfiguration,
+  type Entry,
+  type HardState,
+  type Index,
+  type Member,
+  type Message,
+  type MessageBody,
+  type NodeId,
+  type SnapshotMeta,
+  type Term,
+} from "../../../../raft/mod.ts";
 
 /** A node's durable state. */
 export interface TestDisk {

@@ -1,13 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
-import type { Entry, HardState } from "../../../../raft/core/mod.ts";
-import type { FileSystem } from "../../../../raft/file/file_system.ts";
-import { createFileLogStore } from "../../../../raft/file/store.ts";
+import type { FileSystem } from "../../../../raft/log/file_system.ts";
+import { createFileLogStore } from "../../../../raft/log/mod.ts";
 import type {
+  Entry,
+  HardState,
   LogBatch,
   RaftLogStore,
   StoredLog,
-} from "../../../../raft/ports.ts";
+} from "../../../../raft/mod.ts";
 import {
   content,
   storeEntries,

@@ -2,8 +2,8 @@ import { present } from "../../../../base/mod.ts";
 import {
   createFileLogStore,
   type FileLogStoreOptions,
-} from "../../../../raft/file/store.ts";
-import type { StoredLog } from "../../../../raft/ports.ts";
+} from "../../../../raft/log/mod.ts";
+import type { StoredLog } from "../../../../raft/mod.ts";
 import { TEST_IDENTITY } from "./store_kit.ts";
 
 /** Segments that a test fills quickly. */

@@ -1,10 +1,10 @@
 import { present, type Random, randomBelow } from "../../../../base/mod.ts";
-import { DiskFullError } from "../../../../raft/file/errors.ts";
 import type {
   FileSystem,
   StoreFile,
-} from "../../../../raft/file/file_system.ts";
-import { SECTOR_BYTES } from "../../../../raft/file/format.ts";
+} from "../../../../raft/log/file_system.ts";
+import { SECTOR_BYTES } from "../../../../raft/log/mod.ts";
+import { DiskFullError } from "../../../../raft/mod.ts";
 
 /** One call that reaches the modelled disk. */
 export interface FileOperation {
@@ -360,7 +360,7 @@ function portTo(disk: Disk): MemoryFileSystem {
  *
  * @example Usage
  * ```ts
- * import { seededRandom } from "../../../../base/mod.ts";
+ * import { seededRandom } from "../../../../base/random.ts";
  * import { createMemoryFileSystem } from "./memory_file_system.ts";
  *
  * const files = createMemoryFileSystem();

@@ -1,5 +1,9 @@
-import type { Entry, SnapshotMeta } from "../../../../raft/core/mod.ts";
-import type { LogIdentity, RaftLogStore } from "../../../../raft/ports.ts";
+import type {
+  Entry,
+  LogIdentity,
+  RaftLogStore,
+  SnapshotMeta,
+} from "../../../../raft/mod.ts";
 
 /** The identity of the stores in tests. */
 export const TEST_IDENTITY: LogIdentity = {

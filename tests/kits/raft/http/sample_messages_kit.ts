@@ -3,16 +3,12 @@ import {
   randomBelow,
   randomIdentity,
 } from "../../../../base/mod.ts";
-import type {
-  Configuration,
-  Entry,
-  Message,
-} from "../../../../raft/core/mod.ts";
+import type { Configuration, Entry, Message } from "../../../../raft/mod.ts";
 import {
   ENTRY_KINDS,
   MESSAGE_KINDS,
   PROPOSAL_REFUSALS,
-} from "../../../../raft/http/frame.ts";
+} from "../../../../raft/transport/frame.ts";
 
 /** Options for generating random messages. */
 export interface SampleOptions {

@@ -1,29 +1,23 @@
-import { freePort } from "../../base/ports.ts";
 import { formatHostPort, systemClock } from "../../../../base/mod.ts";
-import type { Message, NodeId } from "../../../../raft/core/mod.ts";
+import type { Message, NodeId } from "../../../../raft/mod.ts";
+import type { HelloFrame } from "../../../../raft/transport/frame.ts";
 import {
   type Authenticator,
-  createAuthenticator,
-  type SignedRequest,
-} from "../../../../raft/http/auth.ts";
-import type { HelloFrame } from "../../../../raft/http/frame.ts";
-import {
-  type HttpTransportLimits,
-  limitsFrom,
-} from "../../../../raft/http/limits.ts";
-import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
+  createAuthenticator,
+  createHttpTransport,
+  type HttpTransport,
+  type HttpTransportLimits,
+  type HttpTransportOptions,
+  limitsFrom,
   randomToken,
+  type SignedRequest,
   signedRequestHeaders,
   signedRequestOf,
   WIRE_VERSION,
-} from "../../../../raft/http/peer_protocol.ts";
-import {
-  createHttpTransport,
-  type HttpTransport,
-  type HttpTransportOptions,
-} from "../../../../raft/http/transport.ts";
+} from "../../../../raft/transport/mod.ts";
+import { freePort } from "../../base/ports.ts";
 
 /** The events that a transport reported, in order. */
 export interface TransportTestEvents {

@@ -3,11 +3,13 @@ import type {
   KvComparison,
   KvOperation,
   KvRange,
+  KvStep,
+} from "../../../../server/kv/operation.ts";
+import type {
   KvRecord,
   KvResult,
-  KvStep,
   KvStepResult,
-} from "../../../../raft/machines/mod.ts";
+} from "../../../../server/kv/result.ts";
 
 /** A minimal reference model of the key-value store. */
 export interface ReferenceKv {

@@ -1,28 +1,27 @@
 import { present } from "../../../../base/mod.ts";
-import type { NodeId } from "../../../../raft/core/mod.ts";
-import { RaftError } from "../../../../raft/errors.ts";
-import { createFileLogStore } from "../../../../raft/file/mod.ts";
+import { bootstrapServers } from "../../../../docs/examples/bootstrap_servers.ts";
+import { createFileLogStore } from "../../../../raft/log/mod.ts";
 import {
-  createKvMachine,
-  decodeKvResult,
-  encodeKvOperation,
-  type KvMachine,
-  textToByteString,
-} from "../../../../raft/machines/mod.ts";
-import {
+  type AppliedOperation,
   createMemoryLogStore,
   createMemoryNetwork,
+  createRaftServer,
   type MemoryNetwork,
-} from "../../../../raft/memory/mod.ts";
-import type { RaftLogStore, RaftOperation } from "../../../../raft/ports.ts";
-import { createRaftServer } from "../../../../raft/server/server.ts";
-import type {
-  AppliedOperation,
-  ProposeOptions,
-  RaftServer,
-  RaftServerOptions,
-} from "../../../../raft/server/types.ts";
-import { bootstrapServers } from "../../../../examples/bootstrap_servers.ts";
+  type NodeId,
+  type ProposeOptions,
+  RaftError,
+  type RaftLogStore,
+  type RaftOperation,
+  type RaftServer,
+  type RaftServerOptions,
+} from "../../../../raft/mod.ts";
+import { textToByteString } from "../../../../raft/node/mod.ts";
+import {
+  createKvMachine,
+  type KvMachine,
+} from "../../../../server/kv/machine.ts";
+import { encodeKvOperation } from "../../../../server/kv/operation.ts";
+import { decodeKvResult } from "../../../../server/kv/result.ts";
 
 /** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;

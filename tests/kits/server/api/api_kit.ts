@@ -1,15 +1,16 @@
 import {
   createHttpTransport,
   createKeyPair,
-} from "../../../../raft/http/mod.ts";
-import { encodeJson, runRpcHandler } from "../../../../server/peers/rpc.ts";
-import { freePort } from "../../base/ports.ts";
+} from "../../../../raft/transport/mod.ts";
+import { startNode } from "../../../../server/member.ts";
+import { loadConfiguration } from "../../../../server/platform/config/load.ts";
+import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
+import { formatConfigProblem } from "../../../../server/platform/config/origin.ts";
 import {
-  formatConfigProblem,
-  loadConfiguration,
-  type NodeConfig,
-} from "../../../../server/config/mod.ts";
-import { startNode } from "../../../../server/node/mod.ts";
+  encodeJson,
+  runRpcHandler,
+} from "../../../../server/platform/peers/calls.ts";
+import { freePort } from "../../base/ports.ts";
 
 /** A parsed response. */
 export interface ApiTestResponse {

@@ -1,18 +1,20 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import { checkNewNode } from "../../../../server/init/checks.ts";
+import { startNode } from "../../../../server/member.ts";
 import {
-  firstNodeSettings,
-  INIT_FILES,
-} from "../../../../server/init/settings.ts";
-import {
-  type AdmissionRequest,
-  encryptJoinMessage,
   generateAuthority,
   generateTlsKey,
+} from "../../../../server/members/authority.ts";
+import {
+  checkNewNode,
+  firstNodeSettings,
+  INIT_FILES,
+} from "../../../../server/members/init.ts";
+import {
+  encryptJoinMessage,
   parseJoinToken,
-} from "../../../../server/join/mod.ts";
-import { startNode } from "../../../../server/node/mod.ts";
+} from "../../../../server/members/join_token.ts";
+import type { AdmissionRequest } from "../../../../server/members/schemas.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** A node that admits others. Its calls return the body of the response. */

@@ -1,12 +1,10 @@
 import type * as v from "valibot";
-import { jsonSchemaOf } from "../../../../server/api/json_schema.ts";
-import {
-  apiRoutes,
-  createWatchHub,
-  type NodeContext,
-} from "../../../../server/api/mod.ts";
-import type { Route } from "../../../../server/http/mod.ts";
-import type { JsonOf } from "../../../../server/schemas/mod.ts";
+import { apiRoutes } from "../../../../server/all_routes.ts";
+import type { NodeContext } from "../../../../server/context.ts";
+import { createWatchHub } from "../../../../server/kv/watch.ts";
+import { jsonSchemaOf } from "../../../../server/platform/http/define_route.ts";
+import type { Route } from "../../../../server/platform/http/route.ts";
+import type { JsonOf } from "../../../../server/platform/http/schemas.ts";
 
 /** The keywords of JSON Schema that describe a structure. */
 export interface SchemaNode {

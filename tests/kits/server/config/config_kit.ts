@@ -1,9 +1,9 @@
 import {
   type LoadConfigResult,
   loadConfiguration,
-} from "../../../../server/config/load.ts";
-import type { NodeConfig } from "../../../../server/config/node_config.ts";
-import { formatConfigProblem } from "../../../../server/config/origin.ts";
+} from "../../../../server/platform/config/load.ts";
+import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
+import { formatConfigProblem } from "../../../../server/platform/config/origin.ts";
 
 /** The configuration sources of a test. */
 export interface TestSources {

@@ -1,10 +1,12 @@
 import { systemClock } from "../../../../base/mod.ts";
 import {
   HTTP_LISTENER_LIMITS,
-  HttpListener,
   type HttpListenerLimits,
+} from "../../../../server/platform/http/connection_table.ts";
+import {
+  HttpListener,
   type HttpListenerOptions,
-} from "../../../../server/http/mod.ts";
+} from "../../../../server/platform/http/listener.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;

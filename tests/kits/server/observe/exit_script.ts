@@ -3,7 +3,8 @@
  *
  * @module
  */
-import { configureLogging, logger } from "../../../../server/observe/mod.ts";
+import { logger } from "../../../../server/platform/observe/logger.ts";
+import { configureLogging } from "../../../../server/platform/observe/logging.ts";
 
 if (import.meta.main) {
   const logging = configureLogging({

@@ -1,7 +1,7 @@
 import {
   type MetricType,
   validateMetricName,
-} from "../../../../server/observe/metric_names.ts";
+} from "../../../../server/platform/observe/metrics.ts";
 
 interface Sample {
   readonly line: number;

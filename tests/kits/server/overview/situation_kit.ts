@@ -1,15 +1,15 @@
+import {
+  CLUSTER_RESPONSE,
+  type ClusterJson,
+  type MemberJson,
+} from "../../../../server/ha/schemas.ts";
 import type {
   DatabaseFacts,
   MemberFacts,
   MemberVitals,
   ServerLoad,
-} from "../../../../server/inspect/mod.ts";
-import type { Situation } from "../../../../server/overview/mod.ts";
-import {
-  CLUSTER_RESPONSE,
-  type ClusterJson,
-  type MemberJson,
-} from "../../../../server/schemas/mod.ts";
+} from "../../../../server/health/facts.ts";
+import type { Situation } from "../../../../server/health/troubles.ts";
 import { sampleOf } from "../api/sample_kit.ts";
 
 /** The time of every situation. */

@@ -2,15 +2,17 @@ import { assertEquals } from "@std/assert";
 import { present, systemClock } from "../../../../base/mod.ts";
 import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../../pg/policy/mod.ts";
-import type { NodeConfig } from "../../../../server/config/mod.ts";
+import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
 import {
   type AgentQueries,
   ClusterRoutes,
   type ClusterRoutesOptions,
+} from "../../../../server/router/cluster_routes.ts";
+import type { RouterStats } from "../../../../server/router/loop/messages.ts";
+import {
   Router,
   type RouterOptions,
-  type RouterStats,
-} from "../../../../server/router/mod.ts";
+} from "../../../../server/router/router.ts";
 import {
   openPhase,
   reportsByMember,

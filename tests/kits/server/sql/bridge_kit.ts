@@ -1,8 +1,8 @@
-import type { NodeContext } from "../../../../server/api/mod.ts";
-import { createActivityRecorder } from "../../../../server/observe/mod.ts";
+import type { NodeContext } from "../../../../server/context.ts";
+import { createActivityRecorder } from "../../../../server/platform/observe/event_journal.ts";
+import { createNodeMachine } from "../../../../server/platform/state/machine.ts";
 import type { BridgeContext } from "../../../../server/sql/context.ts";
 import { startHealthMonitor } from "../../../../server/sql/health.ts";
-import { createNodeMachine } from "../../../../server/state/mod.ts";
 
 /** The context of a node that waits for its peers to bootstrap the cluster. */
 export function contextBeforeBootstrap(): BridgeContext {

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import type { JsonSchema } from "../../../../server/http/mod.ts";
+import type { JsonSchema } from "../../../../server/platform/http/route.ts";
 import {
   API_ROUTE_TABLE,
   routeOfRequest,

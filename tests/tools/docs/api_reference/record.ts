@@ -1,13 +1,13 @@
 import * as v from "valibot";
+import { present } from "../../../../base/mod.ts";
+import { createScramVerifier } from "../../../../pg/instance/mod.ts";
+import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
+import { until } from "../../../kits/nodes/mod.ts";
 import {
   makeTestTarget,
   untilBackups,
   untilRestorable,
 } from "../../../kits/postgres/backup_kit.ts";
-import { createScramVerifier } from "../../../../pg/instance/mod.ts";
-import { present } from "../../../../base/mod.ts";
-import { STATUS_RESPONSE } from "../../../../server/schemas/mod.ts";
-import { until } from "../../../kits/nodes/mod.ts";
 import {
   type PgCluster,
   type PgNode,

@@ -1,9 +1,10 @@
-import { allocatePorts, until } from "../../../kits/nodes/mod.ts";
-import type { PgCluster, PgNode } from "../../../kits/postgres/mod.ts";
+import { allocatePorts } from "../../../kits/base/ports.ts";
+import { until } from "../../../kits/nodes/mod.ts";
 import {
   curlNode,
   healthyPair,
 } from "../../../kits/postgres/foreign_api_kit.ts";
+import type { PgCluster, PgNode } from "../../../kits/postgres/mod.ts";
 import type { ApiExample } from "./markdown.ts";
 
 type Request = readonly [line: string, status: number, body?: object];

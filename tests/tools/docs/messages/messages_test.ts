@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 import { findSourceTexts } from "./source_texts.ts";
 
 const FOLDERS = ["base", "cli", "pg", "raft", "server"];

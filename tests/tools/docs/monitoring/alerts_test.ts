@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { docBlock, REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { docBlock } from "../../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 import { ALERT_CASES, CASE_MINUTES, type CaseSeries } from "./alert_cases.ts";
 import { ALERT_RULES } from "./alerts.ts";
 import { definedMetrics, metricsOf, monitoringFiles } from "./generate.ts";

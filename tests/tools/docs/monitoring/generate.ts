@@ -1,6 +1,6 @@
 import { extname, join } from "node:path";
-import { createNodeMetrics } from "../../../../server/node/mod.ts";
-import { REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { createNodeMetrics } from "../../../../server/node_metrics.ts";
+import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 import { ALERT_RULES, selectorsOf } from "./alerts.ts";
 import { dashboardJson } from "./dashboard.ts";
 

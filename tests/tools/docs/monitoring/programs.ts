@@ -1,5 +1,5 @@
 import { assert } from "@std/assert";
-import { REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 
 /** Whether `prometheus` and `promtool` are installed. */
 export function hasPrometheus(): boolean {

@@ -1,11 +1,11 @@
 import { join } from "node:path";
-import { REPOSITORY_ROOT } from "../../../kits/docs/mod.ts";
+import { allocatePorts } from "../../../kits/base/ports.ts";
 import {
-  allocatePorts,
   startProcess,
   until,
   UNTIL_TIMEOUT_MS,
 } from "../../../kits/nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 
 /** One series of a query's result. */
 export interface QueriedSeries {

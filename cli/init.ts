@@ -1,0 +1,286 @@
+import { dirname, join, resolve } from "node:path";
+import {
+  formatHostPort,
+  ipBytes,
+  isLoopback,
+  isUnspecified,
+  parsedValue,
+  parseHost,
+  type ValueType,
+} from "../base/mod.ts";
+import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
+import type { InitializedNode } from "../server/members/init.ts";
+import { DEFAULT_CONFIG_FILE } from "../server/platform/config/load.ts";
+import type { NodeConfig } from "../server/platform/config/node_config.ts";
+import type { SettingTexts } from "../server/platform/config/report.ts";
+import { CLUSTER_SETTINGS } from "../server/platform/config/settings.ts";
+import { HOSTS_TYPE } from "../server/platform/config/value_types.ts";
+import {
+  type CliCommand,
+  defineCommand,
+  FILE_TYPE,
+  flagOption,
+  type OptionValues,
+  restArguments,
+  textType,
+  valueOption,
+} from "./command.ts";
+import { CommandFailure, escapeLine, EXIT, type Io } from "./io.ts";
+import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
+
+const MAX_ANSWERS = 5;
+
+/** The address of one machine. */
+const MACHINE_TYPE: ValueType<string> = {
+  placeholder: "HOST",
+  allowed: "an IP address or a host name that others can reach, without a port",
+  parse: (text) => {
+    const host = parseHost(text);
+    return parsedValue(host === null || isUnspecified(host) ? null : host);
+  },
+};
+
+/** The networks that may log in. */
+const NETWORKS_TYPE: ValueType<string> = {
+  placeholder: "NETWORKS",
+  allowed: "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
+  parse: (text) =>
+    parsedValue(splitNetworks(text).every(isNetwork) ? text : null),
+};
+
+const OPTIONS = {
+  join: valueOption(textType("TOKEN"), {
+    help: "Join the cluster that made this token",
+    env: "PGRAFT_JOIN_TOKEN",
+  }),
+  address: valueOption(MACHINE_TYPE, {
+    help: "Where other nodes and clients reach this machine",
+  }),
+  dir: valueOption({ ...FILE_TYPE, placeholder: "DIRECTORY" }, {
+    help: "Keep everything there, not in /etc/pgraft and /var/lib/pgraft",
+  }),
+  allow: valueOption(NETWORKS_TYPE, {
+    help:
+      "The networks of clients and nodes, which may log in with TLS and a password; else all",
+  }),
+  domain: valueOption({ ...HOSTS_TYPE, placeholder: "DOMAINS" }, {
+    help:
+      "The domains of the nodes' names; the certificate authority signs for no others",
+  }),
+  yes: flagOption({ help: "Take the defaults without a question" }),
+};
+
+async function askForCluster(
+  ask: AskOperator,
+  given: SettingTexts,
+): Promise<SettingTexts> {
+  const { name } = CLUSTER_SETTINGS;
+  const { firstUser, firstDatabase, managed } = POSTGRESQL_SETTINGS;
+  const settings = { ...given };
+  settings["cluster.name"] ??= await ask(
+    "Name of the cluster",
+    name.type,
+    name.default ?? "",
+  );
+  const isManaged = managed.type.parse(given["postgresql.managed"] ?? "true");
+  if (isManaged.ok && !isManaged.value) return settings;
+  const user = settings["postgresql.first_user"] ??= await ask(
+    "First user",
+    firstUser.type,
+    "app",
+  );
+  settings["postgresql.first_database"] ??= await ask(
+    "First database",
+    firstDatabase.type,
+    user,
+  );
+  return settings;
+}
+
+async function init(
+  options: OptionValues<typeof OPTIONS>,
+  given: SettingTexts,
+  io: Io,
+): Promise<InitializedNode> {
+  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import(
+    "../server/members/init.ts"
+  );
+  const usual = dirname(DEFAULT_CONFIG_FILE);
+  const directory = resolve(options.dir ?? usual);
+  await checkInitDirectory(directory);
+  const ask: AskOperator = io.inIsTerminal && !options.yes
+    ? askOnTerminal(io)
+    : (_question, _type, fallback) => Promise.resolve(fallback);
+  // An unset variable in a script must not found a second cluster.
+  const token = options.join ??
+    (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") ||
+      null);
+  const host = options.address ?? await askForAddress(ask);
+  const settings = directory === usual
+    ? given
+    : { "node.data_dir": join(directory, "data"), ...given };
+  if (token === null) {
+    const chosen = await askForCluster(ask, settings);
+    const networks = options.allow ??
+      await ask("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
+    return await initFirstNode(
+      { directory, host, settings: chosen },
+      splitNetworks(networks),
+      options.domain ?? [],
+    );
+  }
+  if (options.allow !== null || options.domain !== null) {
+    throw new CommandFailure(
+      "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
+      EXIT.usage,
+    );
+  }
+  return await initJoiningNode(
+    { directory, host, settings },
+    token,
+    (text) => io.err(`${escapeLine(text)}\n`),
+  );
+}
+
+/** `pgraft init`. */
+export const INIT_COMMAND: CliCommand = defineCommand({
+  path: "init",
+  aliases: ["ctl bootstrap init", "ctl cluster create"],
+  summary: "Write the configuration, secrets and certificates of a new node",
+  about: [
+    "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +
+    "On a terminal it asks for what the flags leave open. It overwrites nothing and starts nothing.",
+  ],
+  examples: [
+    { line: "pgraft init", does: "Ask, and write /etc/pgraft; run it as root" },
+    { line: "pgraft init --join TOKEN", does: "Set up a further node" },
+    {
+      line: "pgraft init --dir node1 --address 127.0.0.1 --yes",
+      does: "Set up a node in a directory, without root",
+    },
+  ],
+  options: OPTIONS,
+  args: {
+    settings: restArguments("SETTING", "Settings for the file, as flags"),
+  },
+  ownFlags: WRITTEN_FLAGS,
+  run: async ({ options, args }, { io }) => {
+    const node = await init(options, readWrittenFlags(args.settings), io);
+    await io.out(formatNextSteps(node, io));
+    return EXIT.ok;
+  },
+});
+
+function shellWord(text: string): string {
+  return /^[\w@:./-]+$/.test(text)
+    ? text
+    : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+function loginLines(
+  { postgresql, router }: NodeConfig,
+  sudo: string,
+): string[] {
+  const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } =
+    postgresql;
+  if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
+  const where = formatHostPort({
+    host: advertise.host,
+    port: (router.readWrite ?? advertise).port,
+  });
+  const [user, database] = [firstUser, firstDatabase ?? "postgres"].map(
+    encodeURIComponent,
+  );
+  const ca = tlsCa.split("/").map(encodeURIComponent).join("/");
+  const url =
+    `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
+  return [
+    "",
+    "Log in:",
+    `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${
+      shellWord(url)
+    }`,
+  ];
+}
+
+/** Tells the operator what was written and what to run next. */
+function formatNextSteps(
+  { config, configFile, tokens }: InitializedNode,
+  { isRoot }: { readonly isRoot: boolean },
+): string {
+  const sudo = isRoot ? "sudo " : "";
+  const isService = configFile === DEFAULT_CONFIG_FILE;
+  const flag = isService ? "" : ` --config ${shellWord(configFile)}`;
+  const joins = tokens.map((token, at) =>
+    `  ${sudo}pgraft init${isService ? "" : ` --dir node${at + 2}`} --join ${
+      shellWord(token)
+    }`
+  );
+  return [
+    `Wrote ${configFile}, secrets and certificates for node ${config.node.id} of ${config.cluster.name}.`,
+    "",
+    "Start the node, and see the cluster:",
+    `  ${sudo}${
+      isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`
+    }`,
+    `  ${sudo}pgraft ctl${flag} status`,
+    ...joins.length === 0 ? [] : [
+      "",
+      "Then run one of these on each other machine. Each works once, within an hour:",
+      ...joins,
+      "pgraft ctl join-token makes more.",
+    ],
+    ...loginLines(config, sudo),
+    "",
+  ].join("\n");
+}
+
+/** Asks for a valid text. An empty answer takes `fallback`. */
+type AskOperator = (
+  question: string,
+  type: ValueType<unknown>,
+  fallback: string,
+) => Promise<string>;
+
+function isNetwork(text: string): boolean {
+  const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
+  const bytes = ipBytes(host);
+  return bytes ? Number(bits) <= 8 * bytes.length : text === "all";
+}
+
+/** Splits a list of networks. */
+function splitNetworks(text: string): string[] {
+  return text.split(",").map((part) => part.trim());
+}
+
+/** Returns a function that asks on the terminal until the answer is valid. */
+function askOnTerminal(io: Io): AskOperator {
+  return async (question, type, fallback) => {
+    for (let count = 0; count < MAX_ANSWERS; count++) {
+      await io.err(fallback ? `${question} [${fallback}]: ` : `${question}: `);
+      const line = await io.readLine();
+      if (line === null) break;
+      const answer = line.trim() || fallback;
+      if (type.parse(answer).ok) return answer;
+      await io.err(`Allowed: ${type.allowed}\n`);
+    }
+    throw new CommandFailure("Nothing was written", EXIT.usage);
+  };
+}
+
+/** Asks for this machine's address. It has a default only if there is no choice. */
+async function askForAddress(ask: AskOperator): Promise<string> {
+  const found = Deno.networkInterfaces()
+    .filter(({ family, address }) => family === "IPv4" && !isLoopback(address))
+    .map(({ address }) => address);
+  const choices = found.length > 1 ? ` (${found.join(", ")})` : "";
+  const fallback = found.length === 1 ? found.join() : "";
+  const host = parseHost(
+    await ask(`Address of this machine${choices}`, MACHINE_TYPE, fallback),
+  );
+  if (host !== null) return host;
+  throw new CommandFailure(
+    `It is unclear at which address others reach this machine${choices}: give --address HOST`,
+    EXIT.usage,
+  );
+}

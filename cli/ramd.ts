@@ -1,0 +1,297 @@
+import {
+  messageOf,
+  openSocketPath,
+  pollUntil,
+  readCommandLine,
+  splitFlag,
+  systemClock,
+  takeFlagValue,
+  writeAll,
+} from "../base/mod.ts";
+import {
+  formatImported,
+  importRam,
+  mergeImported,
+  parseRamFile,
+} from "../server/compat/import.ts";
+import {
+  DEFAULT_CONFIG_FILE,
+  type LoadConfigResult,
+  loadConfiguration,
+} from "../server/platform/config/load.ts";
+import type { NodeConfig } from "../server/platform/config/node_config.ts";
+import type { ConfigProblem } from "../server/platform/config/origin.ts";
+import { formatCheckReport } from "../server/platform/config/report.ts";
+import { readFileIfThere } from "../server/platform/config/secret_file.ts";
+import {
+  CONFIG_FILE_VARIABLE,
+  type Environment,
+} from "../server/platform/config/sources.ts";
+import { BOOLEAN_TYPE } from "../server/platform/config/value_types.ts";
+import { runNode } from "../server/run.ts";
+import type { CliContext } from "./command.ts";
+import { VERSION, versionText } from "./help.ts";
+import { EXIT } from "./io.ts";
+import { loadConfigAsNodeUser, nodeEnvironment } from "./node_flags.ts";
+
+const PROCESS_KEYS = ["pid_file", "daemonize"];
+const START_TIMEOUT_MS = 300_000;
+const POLL_MS = 50;
+
+const HELP = `Run a node: pgraft serve, with ramd's flags and keys
+
+Usage:
+  ramd [options] [SETTING...]
+
+Options:
+  -c, --config FILE      The configuration file; else ${DEFAULT_CONFIG_FILE}
+  -D, --daemonize        Go to the background, and return when the node listens
+      --foreground       Stay in the foreground, whatever the file says
+  -l, --log-level LEVEL  debug, info, notice, warning, error or fatal
+  -L, --log-file FILE    Append the log to this file
+  -p, --pid-file FILE    Keep the process ID in this file
+      --check            Print the settings, and run nothing
+  -h, --help             Print this help
+  -V, --version          Print the version
+
+pgraft serve --help lists the settings. pgraft import translates the file.
+`;
+
+interface RamdFlags {
+  action: "run" | "check" | "help" | "version";
+  config: string | null;
+  pidFile: string | null;
+  daemonize: boolean | null;
+  readonly settings: string[];
+}
+
+/** As getopt does, reads `-Dcfile` as `-D -c file`. */
+function splitShortFlags(word: string): string[] {
+  const [, letter, rest] = /^-([DclLp])([^=].*)$/.exec(word) ?? [];
+  if (rest === undefined) return [word];
+  return [
+    `-${letter}`,
+    ...letter === "D" ? splitShortFlags(`-${rest}`) : [rest],
+  ];
+}
+
+function readFlags(args: readonly string[]): RamdFlags {
+  const flags: RamdFlags = {
+    action: "run",
+    config: null,
+    pidFile: null,
+    daemonize: null,
+    settings: [],
+  };
+  const rest = args.flatMap(splitShortFlags);
+  for (let word = rest.shift(); word !== undefined; word = rest.shift()) {
+    const { name, inline } = splitFlag(word);
+    const is = (...names: string[]): boolean => names.includes(name);
+    const file = (): string => {
+      const path = takeFlagValue(inline, rest);
+      if (path) return path;
+      throw new Error(`A file is missing after ${name}`);
+    };
+    if (is("-h", "--help")) flags.action = "help";
+    else if (is("-V", "--version")) flags.action = "version";
+    else if (is("--check", "--validate", "--config-check")) {
+      flags.action = "check";
+    } else if (is("-c", "--config")) flags.config = file();
+    else if (is("-p", "--pid-file")) flags.pidFile = file();
+    else if (is("--foreground")) flags.daemonize = false;
+    else if (is("--adopt")) flags.settings.push("--cluster-adopt=true");
+    else if (is("-D", "--daemonize")) {
+      const parsed = BOOLEAN_TYPE.parse(inline ?? "true");
+      if (!parsed.ok) throw new Error(`${name} takes true or false`);
+      flags.daemonize = parsed.value;
+    } else flags.settings.push(word);
+  }
+  return flags;
+}
+
+/** Runs the program under the name `ramd`, whose exit code for every failure is 1. */
+export async function runRamd(
+  args: readonly string[],
+  context: CliContext,
+): Promise<number> {
+  const { io } = context;
+  const { action, settings, ...flags } = readFlags(args);
+  if (action === "help" || action === "version") {
+    await io.out(action === "help" ? HELP : versionText());
+    return EXIT.ok;
+  }
+  const path = flags.config ??
+    (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
+  const read = (): Promise<RamdConfig> =>
+    loadRamdConfig(path, settings, nodeEnvironment(context));
+  // A reload reports a broken file, and the node goes on.
+  const load = (): Promise<LoadConfigResult> =>
+    read().then(
+      ({ loaded }) => loaded,
+      (error) => ({
+        ok: false,
+        errors: [{ origin: null, message: messageOf(error) }],
+        warnings: [],
+      }),
+    );
+  const first = await read();
+  const runs = action === "run";
+  if (runs && first.loaded.ok && (flags.daemonize ?? first.daemonize)) {
+    await startRamdDaemon(first.loaded.config, args);
+    return EXIT.ok;
+  }
+  const loaded = await loadConfigAsNodeUser(load, {
+    isRoot: io.isRoot,
+    runs,
+    withSecrets: !runs,
+  });
+  if (!runs || !loaded.ok) {
+    await (runs ? io.err : io.out)(formatCheckReport(loaded));
+    return loaded.ok ? EXIT.ok : EXIT.failure;
+  }
+  const pidFile = flags.pidFile ?? first.pidFile;
+  await using _held = pidFile === null ? null : await holdRamdPidFile(pidFile);
+  return await runNode(loaded, { version: VERSION, load });
+}
+
+/** A node's configuration, and what ramd's file says about the process. */
+interface RamdConfig {
+  readonly loaded: LoadConfigResult;
+  readonly pidFile: string | null;
+  readonly daemonize: boolean;
+}
+
+/** The lines of the translation are not those of the file. */
+function withoutLine({ origin, message }: ConfigProblem): ConfigProblem {
+  if (origin?.kind !== "file") return { origin, message };
+  const place = new RegExp(`${RegExp.escape(origin.path)}:\\d+`, "g");
+  return {
+    origin: { ...origin, line: 0 },
+    message: message.replaceAll(place, () => origin.path),
+  };
+}
+
+/** Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning. */
+async function loadRamdConfig(
+  path: string,
+  args: readonly string[],
+  env: Environment,
+): Promise<RamdConfig> {
+  const text = await readFileIfThere(path);
+  if (text === null) throw new Error(`There is no ${path}: give --config FILE`);
+  const entries = parseRamFile(text, path);
+  const imported = mergeImported({
+    settings: {
+      ...env.PGDATA && { "postgresql.data_dir": env.PGDATA },
+      ...env.PGBIN && { "postgresql.bin_dir": env.PGBIN },
+    },
+    notes: [],
+  }, importRam(entries.filter(({ key }) => !PROCESS_KEYS.includes(key))));
+  // The values keep the file as their source, so that root checks who may change it.
+  const loaded = await loadConfiguration({
+    args: ["--config", path, ...args],
+    env,
+    readFile: async (wanted) =>
+      wanted === path
+        ? formatImported(imported)
+        : await readFileIfThere(wanted),
+  });
+  const warnings: ConfigProblem[] = [
+    ...loaded.warnings.map(withoutLine),
+    ...imported.notes.map((note) => ({
+      origin: { kind: "file", path, line: 0 } as const,
+      message: `Ignoring ${note}`,
+    })),
+  ];
+  const [pidFile, daemonize] = PROCESS_KEYS.map((name) =>
+    entries.findLast(({ key }) => key === name)?.value
+  );
+  const isDaemon = BOOLEAN_TYPE.parse(daemonize || "false");
+  if (!isDaemon.ok) {
+    throw new Error(`daemonize in ${path} must be true or false`);
+  }
+  return {
+    loaded: loaded.ok
+      ? { ...loaded, warnings }
+      : { ok: false, errors: loaded.errors.map(withoutLine), warnings },
+    pidFile: pidFile || null,
+    daemonize: isDaemon.value,
+  };
+}
+
+async function isListening({ api }: NodeConfig): Promise<boolean> {
+  try {
+    using socket = openSocketPath(api.socket);
+    (await Deno.connect({ transport: "unix", path: socket.path })).close();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Runs this command line again in a session of its own, and waits until that node's API listens. */
+async function startRamdDaemon(
+  config: NodeConfig,
+  args: readonly string[],
+): Promise<void> {
+  if (await isListening(config)) {
+    throw new Error(
+      `A node already runs in ${config.node.dataDir}: stop it first`,
+    );
+  }
+  // The line ends with an empty word. A compiled program has no words for the runtime.
+  const runtimeWords = readCommandLine(Deno.pid).slice(
+    1,
+    -Deno.args.length - 1,
+  );
+  const child = new Deno.Command(Deno.execPath(), {
+    args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
+    detached: true,
+    stdin: "null",
+    stdout: "null",
+    stderr: config.log.file === null ? "inherit" : "null",
+  }).spawn();
+  const exited = new AbortController();
+  const limits = {
+    clock: systemClock(),
+    timeoutMs: START_TIMEOUT_MS,
+    everyMs: POLL_MS,
+    signal: exited.signal,
+  };
+  const isUp = await Promise.race([
+    pollUntil(async () => await isListening(config) || null, limits),
+    child.status.then(() => exited.abort()),
+  ]);
+  child.unref();
+  if (isUp) return;
+  throw new Error(
+    exited.signal.aborted
+      ? "The node did not start: see its log, or run it with --foreground"
+      : `The node (process ${child.pid}) is still starting: see its log`,
+  );
+}
+
+/** Keeps this process's ID in a file until the result is disposed of. Root must have become the node's user. */
+async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
+  await using held = new AsyncDisposableStack();
+  const file = held.use(
+    await Deno.open(path, { write: true, create: true, mode: 0o644 }).catch(
+      (cause) => {
+        throw new Error(
+          `${
+            messageOf(cause)
+          }: give a --pid-file that the node's user may write`,
+          { cause },
+        );
+      },
+    ),
+  );
+  if (!await file.tryLock(true)) {
+    throw new Error(`A running node holds ${path}: stop it first`);
+  }
+  // The directory may be root's.
+  held.defer(() => Deno.remove(path).catch(() => file.truncate()));
+  await file.truncate();
+  await writeAll(file, `${Deno.pid}\n`);
+  return held.move();
+}

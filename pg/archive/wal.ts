@@ -1,0 +1,281 @@
+import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
+import {
+  historyKey,
+  listArchivedWal,
+  newestArchivedTimeline,
+  readArchivedHistory,
+  type WalObject,
+  walObjectKey,
+  type WalRange,
+} from "./keys.ts";
+import {
+  type ArchivedPosition,
+  formatWalHistory,
+  headOfHistory,
+  type ObjectStore,
+  parseWalHistory,
+  sharedWalEnd,
+  timelineEndLsn,
+  timelineOfSegment,
+  type WalArchive,
+  type WalHistory,
+} from "./types.ts";
+
+const MAX_DOWNLOADS = 8;
+/** A running cluster replaces tails while they are read. */
+const MAX_LISTINGS = 4;
+const MAX_UPLOADS = 4;
+/**
+ * An idle database would fill a segment with 80 000 tails. So a small tail that ends a block also repeats that block,
+ * and the tails within it can go. A segment has this many blocks of each size.
+ */
+const BLOCKS_PER_SEGMENT = [64, 2048];
+/** A tail is small if a block holds this many of its size. */
+const SMALL_TAILS_PER_BLOCK = 4;
+
+/** WAL without a hole. */
+export interface WalStretch {
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+  /** It has the commits up to this time. */
+  readonly atMs: number;
+}
+
+/** The archived WAL of one history, as it was when it was opened. */
+export interface ArchivedWal {
+  readonly history: WalHistory;
+  readonly segmentBytes: number;
+  /** Oldest first. */
+  readonly stretches: readonly WalStretch[];
+  /** A stretch's time is only part of an object's name. This reads that object, and throws if the store refuses it. */
+  proveTime(stretch: WalStretch): Promise<void>;
+  /** Returns a segment, with zeros from `endLsn` on. */
+  readSegment(segment: number, endLsn: Lsn): Promise<Uint8Array<ArrayBuffer>>;
+}
+
+/** An object, up to where the history leaves its timeline. */
+interface Piece extends WalStretch {
+  readonly object: WalObject;
+}
+
+/** A timeline's first file begins with WAL of its parent. That may be the only copy, even if the timeline has lost. */
+async function usableEndLsn(
+  store: ObjectStore,
+  history: WalHistory,
+  timeline: number,
+): Promise<Lsn> {
+  const endLsn = timelineEndLsn(history, timeline);
+  if (endLsn > 0) return endLsn;
+  // It is rarely needed, so its damage must not prevent every restore.
+  const bytes = await store.read(historyKey(timeline)).catch(() => null);
+  return bytes === null ? 0 : sharedWalEnd(
+    history,
+    parseWalHistory(timeline, new TextDecoder().decode(bytes)),
+  );
+}
+
+async function listPieces(
+  store: ObjectStore,
+  history: WalHistory,
+): Promise<Piece[]> {
+  const objects = await listArchivedWal(store);
+  const ends = new Map<number, Lsn>();
+  await forEachInParallel(
+    new Set(objects.map(({ timeline }) => timeline)),
+    MAX_DOWNLOADS,
+    async (one) => ends.set(one, await usableEndLsn(store, history, one)),
+  );
+  return objects.map((object) => ({
+    ...object,
+    object,
+    endLsn: Math.min(object.endLsn, ends.get(object.timeline) ?? 0),
+  }))
+    .filter(({ startLsn, endLsn }) => startLsn < endLsn)
+    .sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
+}
+
+function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
+  const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
+  for (const { startLsn, endLsn, atMs } of pieces) {
+    const last = stretches.at(-1);
+    if (!last || startLsn > last.endLsn) {
+      stretches.push({ startLsn, endLsn, atMs });
+    } else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs });
+  }
+  return stretches;
+}
+
+/** Fills a buffer with the WAL from `startLsn` on. Returns false if some is missing. */
+async function assemble(
+  store: ObjectStore,
+  pieces: readonly Piece[],
+  startLsn: Lsn,
+  into: Uint8Array,
+): Promise<boolean> {
+  const endLsn = startLsn + into.length;
+  let lsn = startLsn;
+  const needed = pieces.filter((piece) => {
+    const isNext = lsn < endLsn && piece.startLsn <= lsn && piece.endLsn > lsn;
+    if (isNext) lsn = piece.endLsn;
+    return isNext;
+  });
+  let isWhole = lsn >= endLsn;
+  await forEachInParallel(
+    needed,
+    MAX_DOWNLOADS,
+    async ({ object, ...piece }) => {
+      const bytes = await store.read(walObjectKey(object));
+      if (bytes?.length !== object.endLsn - object.startLsn) isWhole = false;
+      else {into.set(
+          bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn),
+          piece.startLsn - startLsn,
+        );}
+    },
+  );
+  return isWhole;
+}
+
+/** Lists the WAL of a history. What a former primary archived after the fork is left out. */
+export async function openArchivedWal(
+  store: ObjectStore,
+  history: WalHistory,
+  segmentBytes: number,
+): Promise<ArchivedWal> {
+  let pieces = await listPieces(store, history);
+  return {
+    history,
+    segmentBytes,
+    stretches: stretchesOf(pieces),
+    async proveTime({ endLsn, atMs }): Promise<void> {
+      const last = pieces.findLast((one) =>
+        one.endLsn === endLsn && one.atMs === atMs
+      );
+      if (last) await store.read(walObjectKey(last.object));
+    },
+    async readSegment(segment, endLsn): Promise<Uint8Array<ArrayBuffer>> {
+      const startLsn = segment * segmentBytes;
+      const bytes = new Uint8Array(segmentBytes);
+      for (
+        let listings = 1;
+        !await assemble(
+          store,
+          pieces,
+          startLsn,
+          bytes.subarray(0, endLsn - startLsn),
+        );
+        listings++
+      ) {
+        if (listings === MAX_LISTINGS) {
+          throw new Error(
+            `The archive has lost WAL after ${
+              formatLsn(startLsn)
+            }; it may have just expired. Choose another time`,
+          );
+        }
+        pieces = await listPieces(store, history);
+      }
+      return bytes;
+    },
+  };
+}
+
+/** What the primary had flushed, asked for after `atMs`. */
+export interface FlushedWal {
+  readonly lsn: Lsn;
+  readonly atMs: number;
+}
+
+/** Reads WAL of the primary's history; null if no member has it. */
+type ReadWalRange = (
+  range: WalRange,
+) => Promise<Uint8Array<ArrayBuffer> | null>;
+
+/** Returns the objects that continue an archive. */
+export function nextWalObjects(
+  { history, position, segmentBytes }: WalArchive,
+  flushed: FlushedWal,
+): WalObject[] {
+  const objects: WalObject[] = [];
+  for (
+    let { lsn } = position;
+    lsn < flushed.lsn && objects.length < MAX_UPLOADS;
+  ) {
+    const segment = Math.floor(lsn / segmentBytes);
+    const timeline = timelineOfSegment(history, segment, segmentBytes);
+    const endLsn = Math.min(flushed.lsn, (segment + 1) * segmentBytes);
+    const folder = endLsn % segmentBytes === 0 ? "wal" : "tail";
+    const startLsn = folder === "tail" && timeline === position.timeline
+      ? tailStart(lsn, endLsn, segmentBytes)
+      : segment * segmentBytes;
+    objects.push({
+      folder,
+      timeline,
+      startLsn,
+      endLsn,
+      atMs: endLsn === flushed.lsn ? flushed.atMs : position.atMs,
+    });
+    lsn = endLsn;
+  }
+  return objects;
+}
+
+function tailStart(fromLsn: Lsn, endLsn: Lsn, segmentBytes: number): Lsn {
+  const blockBytes = BLOCKS_PER_SEGMENT.map((count) => segmentBytes / count)
+    .find((bytes) =>
+      endLsn >= fromLsn - fromLsn % bytes + bytes &&
+      (endLsn - fromLsn) * SMALL_TAILS_PER_BLOCK <= bytes
+    );
+  return fromLsn - fromLsn % (blockBytes ?? 1);
+}
+
+/** Uploads objects. Returns how far they are durable without a hole; null if nobody has the WAL of the first. */
+export async function uploadWalObjects(
+  store: ObjectStore,
+  objects: readonly WalObject[],
+  readWal: ReadWalRange,
+): Promise<ArchivedPosition | null> {
+  let count = objects.length;
+  await forEachInParallel(
+    objects.entries(),
+    MAX_UPLOADS,
+    async ([at, object]) => {
+      const bytes = await readWal(object);
+      if (bytes === null) count = Math.min(count, at);
+      else await store.create(walObjectKey(object), bytes);
+    },
+  );
+  const last = objects[count - 1];
+  return last
+    ? { timeline: last.timeline, lsn: last.endLsn, atMs: last.atMs }
+    : null;
+}
+
+/**
+ * Stores the primary's history, which a restore then follows. Returns false if the archive has this timeline from
+ * another primary, or a later one. That happens after `pgraft recover` on a member that was behind.
+ */
+export async function claimTimeline(
+  store: ObjectStore,
+  { history }: WalArchive,
+): Promise<boolean> {
+  const { timeline } = headOfHistory(history);
+  if (await newestArchivedTimeline(store) > timeline) return false;
+  const text = formatWalHistory(history);
+  return await store.create(
+        historyKey(timeline),
+        new TextEncoder().encode(text),
+      ) === "created" ||
+    formatWalHistory(await readArchivedHistory(store, timeline)) === text;
+}
+
+/** Members keep no WAL before this position for an archive. */
+export function backlogStartLsn(
+  flushedLsn: Lsn,
+  maxBacklogBytes: number,
+  segmentBytes: number,
+): Lsn {
+  return Math.max(
+    0,
+    Math.floor((flushedLsn - maxBacklogBytes) / segmentBytes),
+  ) * segmentBytes;
+}

@@ -1,4 +1,0 @@
-/** Thrown when embedded PostgreSQL is not available. */
-export class EmbeddedError extends Error {
-  override readonly name = "EmbeddedError";
-}

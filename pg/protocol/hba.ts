@@ -1,0 +1,546 @@
+import { ipBytes } from "../../base/mod.ts";
+
+const TYPES = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
+/** If the rules distinguish more logins than this, all encrypted logins are refused. */
+const MAX_LOGINS = 10_000;
+
+/** A token of pg_hba.conf. A quoted token is never a keyword. */
+interface HbaToken {
+  readonly text: string;
+  readonly isQuoted: boolean;
+}
+
+/** The address field of a rule. */
+export type HbaAddress =
+  | { readonly kind: "all" | "samehost" | "samenet" }
+  | {
+    readonly kind: "network";
+    readonly address: Uint8Array;
+    readonly mask: Uint8Array;
+  }
+  /** An address that cannot be evaluated here, such as a host name. */
+  | { readonly kind: "unknown" };
+
+/** A rule for connections over TCP. */
+interface ParsedHbaRule {
+  readonly type: string;
+  readonly databases: readonly HbaToken[];
+  readonly users: readonly HbaToken[];
+  readonly address: HbaAddress;
+  readonly method: string;
+  /** The authentication options, sorted. */
+  readonly options: string;
+}
+
+/** Represents an include directive or an unparsable line, which may match any login and use any method. */
+const OPAQUE: ParsedHbaRule = {
+  type: "host",
+  databases: [{ text: "@", isQuoted: false }],
+  users: [{ text: "@", isQuoted: false }],
+  address: { kind: "unknown" },
+  method: "unknown",
+  options: "",
+};
+
+/**
+ * Parses pg_hba.conf as PostgreSQL does.
+ *
+ * @param text The file.
+ * @returns Its rules for TCP, in order.
+ */
+export function parseHba(text: string): ParsedHbaRule[] {
+  return text.split("\n").flatMap((line) => {
+    const fields = fieldsOf(line);
+    const type = fields[0]?.[0]?.text ?? "local";
+    if (type === "local") return [];
+    return [TYPES.includes(type) ? ruleOf(type, fields) ?? OPAQUE : OPAQUE];
+  });
+}
+
+function ruleOf(
+  type: string,
+  [, databases, users, ...rest]: readonly HbaToken[][],
+): ParsedHbaRule | null {
+  const [address, mask] = rest.map((words) => words[0]);
+  if (!databases || !users || !address) return null;
+  const network = networkOf(address, mask?.text ?? "");
+  const [method, ...options] = rest.slice(network.fields).flat();
+  if (!method) return null;
+  return {
+    type,
+    databases,
+    users,
+    address: network.address,
+    method: method.text,
+    options: options.map(({ text }) => text).sort().join(" "),
+  };
+}
+
+/** Parses an address and counts its fields: the mask may be a separate field. */
+function networkOf(
+  { text, isQuoted }: HbaToken,
+  mask: string,
+): { readonly address: HbaAddress; readonly fields: number } {
+  if (!isQuoted && /^(all|samehost|samenet)$/.test(text)) {
+    const kind = text as "all" | "samehost" | "samenet";
+    return { address: { kind }, fields: 1 };
+  }
+  const [host = "", bits] = text.split("/");
+  const address = ipBytes(host);
+  if (address === null) return { address: { kind: "unknown" }, fields: 1 };
+  if (bits !== undefined) {
+    const own = netmaskOf(address.length, Number(bits));
+    return { address: { kind: "network", address, mask: own }, fields: 1 };
+  }
+  const own = ipBytes(mask);
+  if (own?.length !== address.length) {
+    return { address: { kind: "unknown" }, fields: 1 };
+  }
+  return { address: { kind: "network", address, mask: own }, fields: 2 };
+}
+
+/** Returns the netmask of `size` bytes for a prefix length. */
+function netmaskOf(size: number, bits: number): Uint8Array {
+  return Uint8Array.from({ length: size }, (_, at) => {
+    const own = Math.min(8, Math.max(0, bits - 8 * at));
+    return 256 - 2 ** (8 - own);
+  });
+}
+
+/** Splits a line into fields, and each field into its comma-separated tokens. */
+function fieldsOf(line: string): HbaToken[][] {
+  const fields: HbaToken[][] = [];
+  let follows = false;
+  for (let at = 0; at < line.length;) {
+    while (/[\s,]/.test(line[at] ?? "")) at++;
+    const word = readWord(line, at);
+    if (word.text === "" && !word.isQuoted) break;
+    const last = fields.at(-1);
+    if (follows && last) last.push(word);
+    else fields.push([word]);
+    follows = line[word.end] === ",";
+    at = word.end;
+  }
+  return fields;
+}
+
+function readWord(
+  line: string,
+  start: number,
+): HbaToken & { readonly end: number } {
+  let text = "";
+  let isQuoted = false;
+  let isInside = false;
+  let at = start;
+  for (; at < line.length; at++) {
+    const char = line[at] ?? "";
+    if (!isInside && /[\s,]/.test(char)) break;
+    if (!isInside && char === "#") return { text, isQuoted, end: line.length };
+    if (char !== '"') {
+      text += char;
+      continue;
+    }
+    // Inside quotes, a doubled quote is a literal quote.
+    if (isInside && line[at + 1] === '"') {
+      text += char;
+      at++;
+      continue;
+    }
+    isInside = !isInside;
+    isQuoted ||= text === "";
+  }
+  return { text, isQuoted, end: at };
+}
+
+/** Whether a rule matches. `maybe` means that only the server can decide. */
+export type HbaMatch = "yes" | "no" | "maybe";
+
+/** The user and database from the startup packet. */
+interface HbaLogin {
+  readonly user: string;
+  readonly database: string;
+  /** Whether this is a physical replication connection, which has no database. */
+  readonly isPhysical: boolean;
+}
+
+/** An address as the server would see it. */
+export interface HbaOrigin {
+  readonly address: Uint8Array;
+  /** Whether the address is one of the server's own. */
+  readonly isSameHost: HbaMatch;
+  /** Whether the address is in one of the server's subnets. */
+  readonly isSameNet: HbaMatch;
+}
+
+/** A login through a proxy: the server sees the proxy's address instead of the client's. */
+export interface ProxiedLogin {
+  /** The client's real address. */
+  readonly client: HbaOrigin;
+  /** The address that the server sees. */
+  readonly seen: HbaOrigin;
+  readonly encryption: "none" | "tls" | "gss";
+  readonly login: HbaLogin;
+  /** Roles that need a rule that names them and restricts their address. */
+  readonly guarded: readonly string[];
+}
+
+/** The reason why a proxied login would bypass pg_hba.conf. */
+export type HbaBypass =
+  /** No rule matches the client's address. */
+  | { readonly kind: "no_entry" }
+  | { readonly kind: "rejected" }
+  /** No rule admits the proxy's address. Behind NAT the server sees another one, which a rule may admit. */
+  | { readonly kind: "no_proxy_entry" }
+  /** The rule for the proxy's address does not enforce the authentication that the client's rule requires. */
+  | { readonly kind: "differs"; readonly asked: string; readonly seen: string }
+  /** A guarded role matches a rule that does not name it or that allows every address. */
+  | { readonly kind: "guarded" };
+
+/** The authentication that a matching rule requires. */
+interface RuleOutcome {
+  readonly method: string;
+  readonly options: string;
+  readonly isNamed: boolean;
+}
+
+/** The first match for each address; undefined until a rule matches. */
+interface MatchPair {
+  readonly client: RuleOutcome | undefined;
+  readonly seen: RuleOutcome | undefined;
+}
+
+/** Each rule that may be the first to match an address; undefined stands for none. */
+function possibleOutcomes(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+  origin: HbaOrigin,
+): (RuleOutcome | undefined)[] {
+  const outcomes: RuleOutcome[] = [];
+  for (const rule of rules) {
+    const fit = allOf(
+      matchEncryption(rule, proxied),
+      matchLogin(rule, proxied.login),
+      matchHbaAddress(rule.address, origin),
+    );
+    if (fit === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
+    outcomes.push(outcomeOf(rule, proxied.login));
+    if (fit === "yes") return outcomes;
+  }
+  return [...outcomes, undefined];
+}
+
+function outcomeOf(rule: ParsedHbaRule, login: HbaLogin): RuleOutcome {
+  return {
+    method: rule.method,
+    options: rule.options,
+    isNamed: namesRoleAndAddress(rule, login),
+  };
+}
+
+/** Whether a rule may admit the client's own address without any proof. */
+export function mayTrustClient(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): boolean {
+  return possibleOutcomes(rules, proxied, proxied.client).some((one) =>
+    one?.method === "trust"
+  );
+}
+
+/** Refuses what no rule can admit. It does not rely on the server, which may see another address than the proxy's. */
+function findRefusal(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  const admitting = (origin: HbaOrigin): RuleOutcome[] =>
+    possibleOutcomes(rules, proxied, origin).flatMap((one) =>
+      one && admitsLogin(one) ? [one] : []
+    );
+  const own = admitting(proxied.client);
+  if (own.length === 0) {
+    return {
+      kind: possibleOutcomes(rules, proxied, proxied.client).at(-1)
+        ? "rejected"
+        : "no_entry",
+    };
+  }
+  if (
+    proxied.guarded.includes(proxied.login.user) &&
+    own.some(({ isNamed }) => !isNamed)
+  ) return { kind: "guarded" };
+  return admitting(proxied.seen).length === 0
+    ? { kind: "no_proxy_entry" }
+    : null;
+}
+
+/**
+ * Checks whether the rules may admit a client through the proxy that they would refuse on a direct connection. The
+ * client's own address decides first.
+ *
+ * @param rules The server's rules.
+ * @param proxied The login and its two addresses.
+ * @returns The reason to refuse the login, or null.
+ */
+export function findHbaBypass(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  return findRefusal(rules, proxied) ?? compareAddresses(rules, proxied);
+}
+
+/** For each address the first matching rule applies. If a match is undecidable, both cases are checked. */
+function compareAddresses(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+): HbaBypass | null {
+  let open = new Map<string, MatchPair>([[
+    "",
+    { client: undefined, seen: undefined },
+  ]]);
+  for (const rule of rules) {
+    const isFor = allOf(
+      matchEncryption(rule, proxied),
+      matchLogin(rule, proxied.login),
+    );
+    if (isFor === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
+    const next = new Map<string, MatchPair>();
+    const keep = (finding: MatchPair): void => {
+      next.set(JSON.stringify(finding), finding);
+    };
+    for (const finding of open.values()) {
+      if (isFor === "maybe") keep(finding);
+      for (const one of applyRule(finding, rule, proxied)) {
+        const bypass = one.seen && compareMatches(one);
+        if (bypass) return bypass;
+        if (!one.seen || !one.client) keep(one);
+      }
+    }
+    open = next;
+  }
+  const isIn = [...open.values()].some(({ client, seen }) =>
+    client === undefined && seen !== undefined && admitsLogin(seen)
+  );
+  return isIn ? { kind: "no_entry" } : null;
+}
+
+/** The superuser is not in the replication group, so pgraft's own rules for that group do not hide its rule. */
+function isForOtherGuardedGroup(
+  { users }: ParsedHbaRule,
+  { login: { user }, guarded }: ProxiedLogin,
+): boolean {
+  const groups = guarded.filter((role) => role !== user).map((role) =>
+    `+${role}`
+  );
+  return guarded.includes(user) &&
+    users.every(({ text }) => groups.includes(text));
+}
+
+/**
+ * Like {@linkcode findHbaBypass}, for an encrypted startup packet: checks every login that the rules distinguish.
+ *
+ * @param rules The server's rules.
+ * @param proxied The two addresses and the encryption.
+ * @returns The reason to refuse one of the possible logins, or null.
+ */
+export function findEncryptedHbaBypass(
+  rules: readonly ParsedHbaRule[],
+  proxied: Omit<ProxiedLogin, "login" | "guarded">,
+): HbaBypass | null {
+  const namesIn = (
+    of: (rule: ParsedHbaRule) => readonly HbaToken[],
+  ): string[] => rules.flatMap((rule) => of(rule).map(({ text }) => text));
+  const users = namesIn((rule) => rule.users);
+  const databases = namesIn((rule) => rule.databases);
+  const isSame = databases.some((name) => name.startsWith("same"));
+  // No role has the empty name, so it represents all roles that no rule names.
+  const allUsers = new Set(["", ...users, ...isSame ? databases : []]);
+  const allDatabases = new Set([" ", ...databases, ...isSame ? allUsers : []]);
+  if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) {
+    return { kind: "differs", asked: "unknown", seen: "unknown" };
+  }
+  const refusals: (HbaBypass | null)[] = [];
+  for (const user of allUsers) {
+    for (const database of allDatabases) {
+      for (const isPhysical of [false, true]) {
+        const login = { user, database, isPhysical };
+        const one = { ...proxied, login, guarded: [] };
+        const bypass = compareAddresses(rules, one);
+        if (bypass) return bypass;
+        refusals.push(findRefusal(rules, one));
+      }
+    }
+  }
+  if (refusals.includes(null)) return null;
+  return refusals.find((one) => one?.kind === "no_proxy_entry") ??
+    refusals[0] ?? null;
+}
+
+function applyRule(
+  finding: MatchPair,
+  rule: ParsedHbaRule,
+  { client, seen, login }: ProxiedLogin,
+): MatchPair[] {
+  const outcome = outcomeOf(rule, login);
+  const after = (
+    former: RuleOutcome | undefined,
+    origin: HbaOrigin,
+  ): (RuleOutcome | undefined)[] => {
+    if (former !== undefined) return [former];
+    const fit = matchHbaAddress(rule.address, origin);
+    if (fit === "maybe") return [outcome, undefined];
+    return [fit === "yes" ? outcome : undefined];
+  };
+  return after(finding.client, client).flatMap((one) =>
+    after(finding.seen, seen).map((other) => ({ client: one, seen: other }))
+  );
+}
+
+/** Compares the matches of the two addresses. Returns null while either has no match yet. */
+function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
+  if (client === undefined || seen === undefined || !admitsLogin(seen)) {
+    return null;
+  }
+  if (!admitsLogin(client)) return { kind: "rejected" };
+  if (client.method === "trust") return null;
+  const isSame = client.method === seen.method &&
+    client.options === seen.options;
+  // These methods verify at most the proxy's machine, not the client.
+  const isProof = !["trust", "ident", "peer", "unknown"].includes(seen.method);
+  return isSame && isProof
+    ? null
+    : { kind: "differs", asked: client.method, seen: seen.method };
+}
+
+function admitsLogin({ method }: RuleOutcome): boolean {
+  return method !== "reject";
+}
+
+function allOf(...fits: readonly HbaMatch[]): HbaMatch {
+  if (fits.includes("no")) return "no";
+  return fits.includes("maybe") ? "maybe" : "yes";
+}
+
+function matchEncryption(
+  { type }: ParsedHbaRule,
+  { encryption }: ProxiedLogin,
+): HbaMatch {
+  const isTls = encryption === "tls";
+  const isGss = encryption === "gss";
+  const fits = type === "host" ||
+    (type === "hostssl" && isTls) || (type === "hostnossl" && !isTls) ||
+    (type === "hostgssenc" && isGss) || (type === "hostnogssenc" && !isGss);
+  return fits ? "yes" : "no";
+}
+
+function matchLogin(
+  { databases, users }: ParsedHbaRule,
+  login: HbaLogin,
+): HbaMatch {
+  return allOf(
+    anyOf(databases, (word) => matchDatabase(word, login)),
+    anyOf(users, (word) => matchUser(word, login)),
+  );
+}
+
+function anyOf(
+  words: readonly HbaToken[],
+  fit: (word: HbaToken) => HbaMatch,
+): HbaMatch {
+  const fits = words.map(fit);
+  if (fits.includes("yes")) return "yes";
+  return fits.includes("maybe") ? "maybe" : "no";
+}
+
+function matchDatabase(
+  { text, isQuoted }: HbaToken,
+  { user, database, isPhysical }: HbaLogin,
+): HbaMatch {
+  const keyword = isQuoted ? "" : text;
+  // Physical replication matches only `replication`, not even `all`.
+  if (isPhysical) {
+    return keyword === "replication" ? "yes" : matchIncludedFile(keyword);
+  }
+  if (keyword === "all") return "yes";
+  if (keyword === "replication") return "no";
+  if (keyword === "sameuser") return user === database ? "yes" : "no";
+  if (keyword === "samerole" || keyword === "samegroup") {
+    return user === database ? "yes" : "maybe";
+  }
+  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
+    ? "maybe"
+    : text === database
+    ? "yes"
+    : "no";
+}
+
+function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
+  const keyword = isQuoted ? "" : text;
+  if (keyword === "all") return "yes";
+  if (keyword.startsWith("+")) {
+    return keyword.slice(1) === login.user ? "yes" : "maybe";
+  }
+  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
+    ? "maybe"
+    : text === login.user
+    ? "yes"
+    : "no";
+}
+
+/** `@file` refers to names in another file, which may match. */
+function matchIncludedFile(keyword: string): HbaMatch {
+  return keyword.startsWith("@") ? "maybe" : "no";
+}
+
+/** A regular expression from PostgreSQL 16 on, and a plain name before. */
+function isPattern(text: string): boolean {
+  return text.startsWith("/");
+}
+
+/** Checks whether an address matches a rule's address field. */
+export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
+  switch (rule.kind) {
+    case "all":
+      return "yes";
+    case "samehost":
+      return origin.isSameHost;
+    case "samenet":
+      return origin.isSameNet;
+    case "unknown":
+      return "maybe";
+    case "network":
+      return isInNetwork(origin.address, rule.address, rule.mask)
+        ? "yes"
+        : "no";
+  }
+}
+
+/**
+ * Whether an address is in a network.
+ *
+ * @param address The address.
+ * @param network Any address of the network.
+ * @param mask The network's mask.
+ */
+export function isInNetwork(
+  address: Uint8Array,
+  network: Uint8Array,
+  mask: Uint8Array,
+): boolean {
+  return address.length === network.length &&
+    address.every((byte, at) =>
+      ((byte ^ (network[at] ?? 0)) & (mask[at] ?? 0)) === 0
+    );
+}
+
+/** Checks whether a rule names the role explicitly and restricts the address. */
+function namesRoleAndAddress(
+  { users, address }: ParsedHbaRule,
+  login: HbaLogin,
+): boolean {
+  const isPlace = address.kind !== "all" &&
+    !(address.kind === "network" && address.mask.every((byte) => byte === 0));
+  return isPlace &&
+    users.some(({ text, isQuoted }) =>
+      text === login.user && (isQuoted || text !== "all")
+    );
+}

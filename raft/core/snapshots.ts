@@ -1,0 +1,265 @@
+import { invariant } from "../../base/mod.ts";
+import { compactConfigurations } from "./configuration.ts";
+import type { CoreInput } from "./effects.ts";
+import { advanceCommit, appendAsLeader } from "./entries.ts";
+import { clearLog, dropLogPrefix, lastIndex, termAt } from "./log.ts";
+import type { SnapshotChunk, SnapshotResponse } from "./messages.ts";
+import {
+  type Requester,
+  send,
+  sendReply,
+  sendReplyWhenDurable,
+} from "./outbox.ts";
+import {
+  becomeProbe,
+  becomeReplicate,
+  becomeSnapshot,
+  type Progress,
+  recordAck,
+} from "./progress.ts";
+import type { Core, SnapshotReceiveState } from "./state.ts";
+import { continueTransfer } from "./transfer.ts";
+import type { Index, SnapshotMeta } from "./types.ts";
+
+/** Sends the newest snapshot to a member whose next entry was compacted (paper §7). */
+export function startSendingSnapshot(core: Core, progress: Progress): void {
+  if (progress.gone) return;
+  const { snapshot } = core;
+  invariant(
+    snapshot !== null && snapshot.index >= core.log.baseIndex,
+    "the log was compacted beyond the newest snapshot",
+  );
+  becomeSnapshot(progress, snapshot);
+  requestChunk(core, progress);
+}
+
+/** Asks the driver to read the next chunk from disk. */
+function requestChunk(core: Core, progress: Progress): void {
+  const { state } = progress;
+  if (state.kind !== "snapshot") return;
+  const { snapshot, offset } = state;
+  if (snapshot.index < core.log.baseIndex) {
+    // The entries after this snapshot are compacted, so the member needs a newer snapshot.
+    becomeProbe(progress);
+    return;
+  }
+  state.waiting = true;
+  state.sentAtMs = core.nowMs;
+  core.outbox.snapshots.push({
+    kind: "read_chunk",
+    to: progress.id,
+    snapshot,
+    offset,
+  });
+}
+
+/** Sends a chunk that the driver has read. */
+export function onChunkRead(
+  core: Core,
+  input: Extract<CoreInput, { kind: "chunk_read" }>,
+): void {
+  const { leader } = core;
+  const progress = leader?.progress.get(input.to);
+  const { snapshot, offset, data } = input;
+  if (!leader || progress?.state.kind !== "snapshot") return;
+  const { state } = progress;
+  if (state.snapshot.index !== snapshot.index || state.offset !== offset) {
+    return;
+  }
+  if (data === null) {
+    state.isUnreadable = true;
+    state.sentAtMs = core.nowMs;
+    // The damaged snapshot must be replaced by one with a higher index. An idle cluster needs an entry for that.
+    if (lastIndex(core.log) === snapshot.index) {
+      appendAsLeader(core, leader, "noop", new Uint8Array());
+    }
+    return;
+  }
+  send(core, progress.id, { kind: "snapshot_chunk", snapshot, offset, data });
+}
+
+/** Continues with the chunk that the receiver requests. */
+export function onSnapshotResponse(
+  core: Core,
+  response: SnapshotResponse,
+): void {
+  const { leader } = core;
+  const progress = leader?.progress.get(response.from);
+  if (!leader || !progress) return;
+  progress.lastContactMs = core.nowMs;
+  const { state } = progress;
+  if (state.kind !== "snapshot") return;
+  if (state.snapshot.index !== response.index) return;
+  if (response.done) {
+    recordAck(progress, response.index);
+    becomeReplicate(progress);
+    continueTransfer(core, leader, progress);
+    return;
+  }
+  // Ignore a duplicate response.
+  if (state.waiting && response.nextOffset === state.offset) return;
+  state.offset = response.nextOffset;
+  requestChunk(core, progress);
+}
+
+/** Resends an unacknowledged chunk, or restarts the transfer if a chunk could not be read. */
+export function retrySnapshot(core: Core, progress: Progress): void {
+  const { state } = progress;
+  if (state.kind !== "snapshot") return;
+  if (core.nowMs - state.sentAtMs < core.options.snapshotRetryMs) return;
+  if (progress.gone || state.isUnreadable) becomeProbe(progress);
+  else requestChunk(core, progress);
+}
+
+/** Handles a snapshot chunk from the leader (paper §7). */
+export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
+  const { snapshot, offset, data } = chunk;
+  if (core.receiving?.stage === "installing") return;
+  if (snapshot.index <= core.commit) {
+    discardReceiving(core);
+    respond(core, chunk, snapshot.index, 0, true);
+    return;
+  }
+  if (!isSameTransfer(core.receiving, chunk)) {
+    discardReceiving(core);
+    core.receiving = {
+      snapshot,
+      from: chunk.from,
+      fromIncarnation: chunk.fromIncarnation,
+      term: chunk.term,
+      offset: 0,
+      stage: "idle",
+    };
+  }
+  const { receiving } = core;
+  if (!receiving || receiving.stage !== "idle") return;
+  if (offset !== receiving.offset) {
+    respond(core, chunk, snapshot.index, receiving.offset, false);
+    return;
+  }
+  receiving.stage = "writing";
+  receiving.offset = offset + data.length;
+  core.outbox.snapshots.push({ kind: "write_chunk", snapshot, offset, data });
+}
+
+/** Whether the chunk belongs to the current transfer. Two senders' snapshots may differ in their bytes. */
+function isSameTransfer(
+  receiving: SnapshotReceiveState | null,
+  chunk: SnapshotChunk,
+): boolean {
+  return receiving !== null && receiving.from === chunk.from &&
+    receiving.term === chunk.term &&
+    receiving.snapshot.index === chunk.snapshot.index;
+}
+
+/** Discards a partly received snapshot, unless it is being installed. */
+function discardReceiving(core: Core): void {
+  const { receiving } = core;
+  if (!receiving || receiving.stage === "installing") return;
+  core.receiving = null;
+  const { index } = receiving.snapshot;
+  core.outbox.snapshots.push({ kind: "discard", index });
+}
+
+/** Requests the next chunk, or starts the installation after the last one. */
+export function onChunkWritten(
+  core: Core,
+  input: Extract<CoreInput, { kind: "chunk_written" }>,
+): void {
+  const { receiving } = core;
+  if (!receiving || receiving.snapshot.index !== input.index) return;
+  // With another offset, the chunk belongs to a former leader's snapshot at the same index.
+  if (receiving.stage !== "writing" || receiving.offset !== input.nextOffset) {
+    return;
+  }
+  const { snapshot } = receiving;
+  receiving.stage = "idle";
+  if (snapshot.index <= core.commit) {
+    discardReceiving(core);
+    respond(core, receiving, snapshot.index, 0, true);
+    return;
+  }
+  if (input.nextOffset < snapshot.sizeBytes) {
+    respond(core, receiving, snapshot.index, input.nextOffset, false);
+    return;
+  }
+  receiving.stage = "installing";
+  const keepLog = termAt(core.log, snapshot.index) === snapshot.term;
+  core.outbox.snapshots.push({ kind: "install", snapshot, keepLog });
+}
+
+/** Abandons the transfer. The sender's next attempt restarts it. */
+export function onChunkFailed(core: Core, index: Index): void {
+  const { receiving } = core;
+  const failed = receiving?.stage === "writing" &&
+    receiving.snapshot.index === index;
+  if (failed) core.receiving = null;
+}
+
+/** Updates the core after a received snapshot is durable and the state machine is restored. */
+export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
+  const { receiving, log } = core;
+  core.receiving = null;
+  core.snapshot = snapshot;
+  if (termAt(log, snapshot.index) === snapshot.term) {
+    advanceCommit(core, snapshot.index);
+    compactLog(core, snapshot.index);
+  } else {
+    clearLog(log, snapshot.index, snapshot.term);
+    for (const persist of core.persists) {
+      persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
+    }
+    core.commit = snapshot.index;
+    core.configurations.length = 0;
+    core.configurations.push({
+      index: snapshot.configurationIndex,
+      configuration: snapshot.configuration,
+    });
+  }
+  compactConfigurations(core.configurations, snapshot.index);
+  if (receiving) respond(core, receiving, snapshot.index, 0, true);
+}
+
+function respond(
+  core: Core,
+  requester: Requester,
+  index: number,
+  nextOffset: number,
+  done: boolean,
+): void {
+  const kind = "snapshot_response";
+  const body = { kind, index, nextOffset, done } as const;
+  // `done` also acknowledges entries, which may not be durable yet.
+  if (done) sendReplyWhenDurable(core, requester, body);
+  else sendReply(core, requester, core.term, body);
+}
+
+/** Discards the durable entries up to `index`. */
+function compactLog(core: Core, index: Index): void {
+  const { log } = core;
+  const target = Math.min(index, log.stableIndex);
+  if (target <= log.baseIndex) return;
+  dropLogPrefix(log, target);
+  core.outbox.snapshots.push({
+    kind: "compact",
+    index: log.baseIndex,
+    term: log.baseTerm,
+  });
+}
+
+/**
+ * Records a local snapshot and compacts the log. Trailing entries stay for followers that lag a little. More stay, up
+ * to a limit, while a member receives a snapshot: otherwise it would need another one right after installing it.
+ */
+export function onSnapshotTaken(core: Core, snapshot: SnapshotMeta): void {
+  if (core.snapshot && core.snapshot.index >= snapshot.index) return;
+  core.snapshot = snapshot;
+  compactConfigurations(core.configurations, snapshot.index);
+  const { trailingEntries, maxTrailingEntries } = core.options;
+  let keepFrom = snapshot.index - trailingEntries;
+  for (const { state } of core.leader?.progress.values() ?? []) {
+    if (state.kind !== "snapshot") continue;
+    keepFrom = Math.min(keepFrom, state.snapshot.index);
+  }
+  compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));
+}

@@ -1,0 +1,201 @@
+import { nullIfMissing, syncPath, writeAll } from "../../base/mod.ts";
+import { DiskFullError } from "../errors.ts";
+
+const NO_SPACE_CODES: readonly unknown[] = ["ENOSPC", "EDQUOT"];
+/**
+ * Writes up to this size are synchronous: a copy to the page cache takes microseconds, a hand-off to another thread
+ * about a hundred. Only the following sync must stay off the event loop.
+ */
+const MAX_DIRECT_BYTES = 128 * 1024;
+
+/** One open file. */
+export interface StoreFile {
+  /** Returns the file's size in bytes. */
+  size(): Promise<number>;
+  /**
+   * Reads from `offset` until `into` is full or the file ends.
+   *
+   * @returns How many bytes were read.
+   */
+  read(offset: number, into: Uint8Array): Promise<number>;
+  /**
+   * Writes all of `data` at `offset`; the file grows as needed.
+   *
+   * @throws {DiskFullError} When there is no space for it; a part may be written.
+   */
+  write(offset: number, data: Uint8Array): Promise<void>;
+  /** Makes content and size durable (fdatasync) without blocking the event loop. */
+  syncData(): Promise<void>;
+  /** Closes the file. */
+  close(): void;
+}
+
+/** A held lock. */
+export interface FileLock {
+  /** Releases the lock. */
+  release(): void;
+}
+
+/**
+ * One directory: the store's whole interface to the operating system. Calls on one file never overlap.
+ */
+export interface FileSystem {
+  /** Creates the directory durably, if it is missing. */
+  prepare(): Promise<void>;
+  /**
+   * Takes an exclusive lock without waiting. The lock is released when the process exits.
+   *
+   * @returns The lock, or null if it is already held.
+   */
+  lock(name: string): Promise<FileLock | null>;
+  /** Returns the names of the files. */
+  list(): Promise<string[]>;
+  /** Opens an existing file for reading and writing. */
+  open(name: string): Promise<StoreFile>;
+  /**
+   * Makes a new file.
+   *
+   * @throws {DiskFullError} When there is no space for it.
+   */
+  create(name: string): Promise<StoreFile>;
+  /** Renames a file; one that has the new name is replaced. */
+  rename(from: string, to: string): Promise<void>;
+  /** Removes a file. */
+  remove(name: string): Promise<void>;
+  /** Makes the creations, renames and removals so far durable. */
+  syncDirectory(): Promise<void>;
+}
+
+/**
+ * Reads a whole file.
+ *
+ * @param files The directory.
+ * @param name The file's name.
+ * @returns Its content.
+ */
+export async function readStoreFile(
+  files: FileSystem,
+  name: string,
+): Promise<Uint8Array> {
+  const file = await files.open(name);
+  try {
+    const bytes = new Uint8Array(await file.size());
+    const count = await file.read(0, bytes);
+    return bytes.subarray(0, count);
+  } finally {
+    file.close();
+  }
+}
+
+function asDiskFull(error: unknown, name: string): unknown {
+  if (!(error instanceof Error) || !("code" in error)) return error;
+  if (!NO_SPACE_CODES.includes(error.code)) return error;
+  return new DiskFullError(`file "${name}"`, { cause: error });
+}
+
+function writeAllAtOnce(file: Deno.FsFile, data: Uint8Array): void {
+  let count = file.writeSync(data);
+  while (count < data.length) count += file.writeSync(data.subarray(count));
+}
+
+function denoFile(file: Deno.FsFile, name: string): StoreFile {
+  // Appends come one after the other, so most writes are where the last one ended.
+  let position = 0;
+  async function moveTo(offset: number): Promise<void> {
+    if (offset === position) return;
+    position = -1;
+    position = await file.seek(offset, Deno.SeekMode.Start);
+  }
+  return {
+    size: async () => (await file.stat()).size,
+    read: async (offset, into) => {
+      await moveTo(offset);
+      let count = 0;
+      while (count < into.length) {
+        const read = await file.read(into.subarray(count));
+        if (read === null) break;
+        count += read;
+        position += read;
+      }
+      return count;
+    },
+    write: async (offset, data) => {
+      await moveTo(offset);
+      position = -1;
+      try {
+        if (data.length <= MAX_DIRECT_BYTES) writeAllAtOnce(file, data);
+        else await writeAll(file, data);
+      } catch (error) {
+        throw asDiskFull(error, name);
+      }
+      position = offset + data.length;
+    },
+    syncData: () => file.syncData(),
+    close: () => file.close(),
+  };
+}
+
+async function isDirectory(path: string): Promise<boolean> {
+  return (await nullIfMissing(Deno.stat(path)))?.isDirectory ?? false;
+}
+
+async function makeDirectory(path: string): Promise<void> {
+  if (await isDirectory(path)) return;
+  const parent = path.replace(/\/*[^/]+\/*$/, "") ||
+    (path.startsWith("/") ? "/" : ".");
+  if (parent !== path) await makeDirectory(parent);
+  await Deno.mkdir(path, { recursive: true, mode: 0o700 });
+  await syncPath(parent);
+}
+
+async function tryLock(path: string): Promise<FileLock | null> {
+  const file = await Deno.open(path, {
+    create: true,
+    write: true,
+    mode: 0o600,
+  });
+  let held = false;
+  try {
+    held = await file.tryLock(true);
+  } finally {
+    if (!held) file.close();
+  }
+  return held ? { release: () => file.close() } : null;
+}
+
+/**
+ * Creates a {@linkcode FileSystem} for a local directory.
+ *
+ * @param path The directory; it need not exist.
+ * @returns The file system.
+ */
+export function denoFileSystem(path: string): FileSystem {
+  const at = (name: string): string => `${path}/${name}`;
+  const guarded = async <T>(name: string, run: Promise<T>): Promise<T> => {
+    try {
+      return await run;
+    } catch (error) {
+      throw asDiskFull(error, name);
+    }
+  };
+  return {
+    prepare: () => makeDirectory(path),
+    lock: (name) => tryLock(at(name)),
+    list: async () => {
+      const names: string[] = [];
+      for await (const entry of Deno.readDir(path)) {
+        if (entry.isFile) names.push(entry.name);
+      }
+      return names;
+    },
+    open: async (name) =>
+      denoFile(await Deno.open(at(name), { read: true, write: true }), name),
+    create: async (name) => {
+      const options = { read: true, write: true, createNew: true, mode: 0o600 };
+      return denoFile(await guarded(name, Deno.open(at(name), options)), name);
+    },
+    rename: (from, to) => guarded(to, Deno.rename(at(from), at(to))),
+    remove: (name) => Deno.remove(at(name)),
+    syncDirectory: () => syncPath(path),
+  };
+}

@@ -1,0 +1,428 @@
+import { invariant, messageOf } from "../../base/mod.ts";
+import type { HardState, Index } from "../core/mod.ts";
+import { DiskFullError } from "../errors.ts";
+import type { LogBatch, LogIdentity } from "../ports.ts";
+import type { FileSystem, StoreFile } from "./file_system.ts";
+import { SECTOR_BYTES, StorageFailedError } from "./format.ts";
+import {
+  BASE_RECORD_BYTES,
+  batchBytes,
+  encodeBase,
+  encodeBatch,
+  type LogPosition,
+  MAX_RECORD_BYTES,
+  type RecordPosition,
+} from "./record.ts";
+import {
+  encodeSegmentHeader,
+  logSegmentName,
+  type RecoveredSegment,
+  SEGMENT_HEADER_BYTES,
+} from "./recovery.ts";
+
+/** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
+const RESERVED_BYTES = 4096;
+/** The size of one zero-fill write; small, so that it does not delay syncs of the active segment. */
+const FILL_CHUNK_BYTES = 256 * 1024;
+
+/** The write state of an open log. */
+export interface LogWriter {
+  readonly directory: string;
+  readonly files: FileSystem;
+  readonly allocator: SegmentAllocator;
+  readonly identity: LogIdentity;
+  readonly segmentBytes: number;
+  readonly warn: (message: string) => void;
+  hardState: HardState;
+  base: LogPosition;
+  last: LogPosition;
+  /** The segments before the active one. */
+  older: RecoveredSegment[];
+  sequence: number;
+  file: StoreFile;
+  sizeBytes: number;
+  /** The highest index of any entry in the active segment. */
+  maxIndex: Index;
+  /** The offset of the next record. */
+  end: number;
+  /** The offset up to which the active segment is durable. */
+  durable: number;
+  /** Whether the last record can be lost without harm. */
+  sealed: boolean;
+  /** The failure that made the store unusable. */
+  failure: StorageFailedError | null;
+}
+
+/** Awaits I/O and makes a failure permanent: the kernel may have marked unwritten pages as clean. */
+async function latchFailure<T>(log: LogWriter, work: Promise<T>): Promise<T> {
+  try {
+    return await work;
+  } catch (error) {
+    log.failure ??= new StorageFailedError(log.directory, error);
+    throw log.failure;
+  }
+}
+
+function requireUsable(log: LogWriter): void {
+  if (log.failure !== null) throw log.failure;
+}
+
+function nextRecordPosition(log: LogWriter): RecordPosition {
+  return { sequence: log.sequence, offset: log.end, durable: log.durable };
+}
+
+/**
+ * Appends a batch; resolves once it is durable. A batch that only moves the commit index is written
+ * without a sync.
+ *
+ * @param log The log.
+ * @param batch The batch.
+ * @throws {DiskFullError} When there is no space for it; nothing was written.
+ * @throws {StorageFailedError} When a write or sync failed, now or before.
+ * @throws {RangeError} When it is too large; nothing was written.
+ */
+export async function appendBatch(
+  log: LogWriter,
+  batch: LogBatch,
+): Promise<void> {
+  requireUsable(log);
+  requireFits(log, batch);
+  const { entries } = batch;
+  const size = batchBytes(batch);
+  if (size > MAX_RECORD_BYTES) {
+    throw new RangeError(
+      `Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`,
+    );
+  }
+  await makeRoom(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
+  await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
+  const lazy = entries.length === 0 && isCommitOnly(log, batch);
+  if (!lazy) await syncLog(log);
+  log.sealed = lazy;
+  log.hardState = batch.hardState ?? log.hardState;
+  const last = entries.at(-1);
+  if (last !== undefined) {
+    log.last = { index: last.index, term: last.term };
+    log.maxIndex = Math.max(log.maxIndex, last.index);
+  }
+  log.allocator.prepare(log.sequence + 1);
+}
+
+function isCommitOnly(log: LogWriter, batch: LogBatch): boolean {
+  const { hardState } = batch;
+  if (hardState === null) return true;
+  return hardState.term === log.hardState.term &&
+    hardState.votedFor === log.hardState.votedFor;
+}
+
+function requireFits(log: LogWriter, batch: LogBatch): void {
+  const first = batch.entries[0];
+  const end = batch.entries.at(-1)?.index ?? log.last.index;
+  const commit = batch.hardState?.commit ?? log.hardState.commit;
+  if (first !== undefined) {
+    const { base, last } = log;
+    invariant(
+      first.index > base.index && first.index <= last.index + 1,
+      `entry ${first.index} does not fit a log from ${base.index} to ${last.index}`,
+    );
+  }
+  requireLaterVote(log.hardState, batch.hardState ?? log.hardState);
+  invariant(commit <= end, `commit ${commit} exceeds the last entry ${end}`);
+}
+
+function requireLaterVote(before: HardState, after: HardState): void {
+  const once = after.votedFor === before.votedFor || before.votedFor === 0;
+  invariant(
+    after.term > before.term || (after.term === before.term && once),
+    `vote for ${after.votedFor} in term ${after.term} follows a vote for ` +
+      `${before.votedFor} in term ${before.term}`,
+  );
+}
+
+/**
+ * Discards the entries up to a position, and deletes the segments that hold no later ones.
+ *
+ * @param log The log.
+ * @param base The position.
+ */
+export async function compactSegments(
+  log: LogWriter,
+  base: LogPosition,
+): Promise<void> {
+  requireUsable(log);
+  if (base.index <= log.base.index) return;
+  invariant(
+    base.index <= log.last.index,
+    `compaction to ${base.index} exceeds the last entry ${log.last.index}`,
+  );
+  await moveBase(log, "compact", base);
+  while ((log.older[0]?.maxIndex ?? Infinity) <= base.index) {
+    if (!await removeOldest(log)) return;
+  }
+}
+
+/**
+ * Drops every entry: the log goes on after a position.
+ *
+ * @param log The log.
+ * @param base The position.
+ */
+export async function resetLog(
+  log: LogWriter,
+  base: LogPosition,
+): Promise<void> {
+  requireUsable(log);
+  const { commit } = log.hardState;
+  invariant(base.index >= commit, `reset to ${base.index} before ${commit}`);
+  await moveBase(log, "reset", base);
+  log.last = base;
+  // All entries before the reset record are obsolete, whatever their index.
+  log.older = log.older.map((segment) => ({ ...segment, maxIndex: 0 }));
+  log.maxIndex = 0;
+  while (log.older.length > 0) if (!await removeOldest(log)) return;
+}
+
+async function moveBase(
+  log: LogWriter,
+  kind: "compact" | "reset",
+  base: LogPosition,
+): Promise<void> {
+  await makeRoom(log, BASE_RECORD_BYTES, 0);
+  await writeRecord(log, encodeBase(kind, base, nextRecordPosition(log)));
+  await syncLog(log);
+  log.sealed = false;
+  log.base = base;
+  const commit = Math.max(log.hardState.commit, base.index);
+  log.hardState = { ...log.hardState, commit };
+}
+
+/** Deletes the oldest segment. A failure only costs space: the next compaction or start retries. */
+async function removeOldest(log: LogWriter): Promise<boolean> {
+  const oldest = log.older[0];
+  if (oldest === undefined) return false;
+  try {
+    await log.files.remove(logSegmentName(oldest.sequence));
+  } catch (error) {
+    log.warn(
+      `Segment ${oldest.sequence} of the log in "${log.directory}" cannot be removed: ` +
+        messageOf(error),
+    );
+    return false;
+  }
+  log.older.shift();
+  return true;
+}
+
+async function writeRecord(log: LogWriter, bytes: Uint8Array): Promise<void> {
+  await latchFailure(log, log.file.write(log.end, bytes));
+  log.end += bytes.length;
+}
+
+async function syncLog(log: LogWriter): Promise<void> {
+  await latchFailure(log, log.file.syncData());
+  log.durable = log.end;
+}
+
+async function makeRoom(
+  log: LogWriter,
+  recordBytes: number,
+  reservedBytes: number,
+): Promise<void> {
+  if (log.end + recordBytes + reservedBytes <= log.sizeBytes) return;
+  // The next segment's header states that this one is durable up to its end.
+  if (log.durable < log.end) await syncLog(log);
+  const needed = SEGMENT_HEADER_BYTES + recordBytes + RESERVED_BYTES;
+  const fresh = await takeSegment(log, Math.max(log.segmentBytes, needed));
+  const header = encodeSegmentHeader({
+    identity: log.identity,
+    sequence: fresh.sequence,
+    previousEnd: log.end,
+    hardState: log.hardState,
+    base: log.base,
+    last: log.last,
+  });
+  log.file.close();
+  log.older.push({ sequence: log.sequence, maxIndex: log.maxIndex });
+  log.sequence = fresh.sequence;
+  log.file = fresh.file;
+  log.sizeBytes = fresh.sizeBytes;
+  log.maxIndex = 0;
+  log.end = 0;
+  log.durable = 0;
+  await writeRecord(log, header);
+}
+
+async function takeSegment(
+  log: LogWriter,
+  sizeBytes: number,
+): ReturnType<SegmentAllocator["take"]> {
+  try {
+    return await log.allocator.take(log.sequence + 1, sizeBytes);
+  } catch (error) {
+    if (error instanceof DiskFullError) throw error;
+    return await latchFailure(log, Promise.reject(error));
+  }
+}
+
+/**
+ * Writes empty records as evidence that the preceding ones were durable. The last starts in a new sector, so that the
+ * loss of one sector cannot remove both a record and its evidence.
+ *
+ * @param log The log.
+ */
+export async function writeSyncMarkers(log: LogWriter): Promise<void> {
+  if (log.sealed || log.failure !== null) return;
+  const batch = { hardState: log.hardState, entries: [] };
+  const ownSector = Math.ceil(log.end / SECTOR_BYTES) * SECTOR_BYTES;
+  let sealedAt = 0;
+  while (sealedAt < ownSector) {
+    if (log.end + batchBytes(batch) > log.sizeBytes) return;
+    sealedAt = log.end;
+    await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
+  }
+  log.sealed = true;
+}
+
+/**
+ * Writes the sync markers and closes the log's files.
+ *
+ * @param log The log.
+ */
+export async function closeLog(log: LogWriter): Promise<void> {
+  try {
+    await writeSyncMarkers(log);
+    if (log.failure === null && log.durable < log.end) await syncLog(log);
+  } finally {
+    log.file.close();
+    await log.allocator.close();
+  }
+}
+
+/** A preallocated segment file. Its zeros are really written, so its space is reserved. */
+interface BlankSegment {
+  readonly sequence: number;
+  readonly file: StoreFile;
+  readonly sizeBytes: number;
+}
+
+/** Keeps one preallocated segment ready. */
+export interface SegmentAllocator {
+  /** Starts preallocating the next segment in the background, unless one is ready. */
+  prepare(sequence: number): void;
+  /**
+   * Returns a blank segment whose content and directory entry are durable.
+   *
+   * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
+   */
+  take(sequence: number, sizeBytes: number): Promise<BlankSegment>;
+  /** Reuses a blank segment found at startup. */
+  adopt(sequence: number): Promise<void>;
+  /** Waits for background work and closes the spare file. */
+  close(): Promise<void>;
+}
+
+/** Options for {@linkcode createSegmentAllocator}. */
+interface SegmentAllocatorOptions {
+  /** The normal size of a segment. */
+  readonly segmentBytes: number;
+  /** Receives background failures. */
+  readonly warn: (message: string) => void;
+}
+
+async function fill(
+  files: FileSystem,
+  blank: BlankSegment,
+  sizeBytes: number,
+  fresh: boolean,
+): Promise<BlankSegment> {
+  const zeros = new Uint8Array(Math.min(FILL_CHUNK_BYTES, sizeBytes));
+  let at = blank.sizeBytes;
+  while (at < sizeBytes) {
+    const chunk = zeros.subarray(0, Math.min(zeros.length, sizeBytes - at));
+    await blank.file.write(at, chunk);
+    await blank.file.syncData();
+    at += chunk.length;
+  }
+  if (fresh) await files.syncDirectory();
+  return { ...blank, sizeBytes: at };
+}
+
+/** Deletes a partly filled segment, to give a full disk its space back. */
+async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
+  blank.file.close();
+  await files.remove(logSegmentName(blank.sequence));
+}
+
+/**
+ * Creates a segment preallocator.
+ *
+ * @param files The directory.
+ * @param options The size and where warnings go.
+ * @returns The preallocator.
+ */
+export function createSegmentAllocator(
+  files: FileSystem,
+  options: SegmentAllocatorOptions,
+): SegmentAllocator {
+  let spare: BlankSegment | null = null;
+  let pending: Promise<void> | null = null;
+  // Only one background attempt per segment, so that a nearly full disk is not filled repeatedly.
+  let attempted = false;
+
+  async function make(sequence: number, sizeBytes: number): Promise<void> {
+    const found = spare;
+    const blank = found ?? {
+      sequence,
+      file: await files.create(logSegmentName(sequence)),
+      sizeBytes: 0,
+    };
+    spare = null;
+    try {
+      spare = await fill(files, blank, sizeBytes, found === null);
+    } catch (error) {
+      await discard(files, blank);
+      throw error;
+    }
+  }
+
+  async function makeAhead(sequence: number): Promise<void> {
+    try {
+      await make(sequence, options.segmentBytes);
+    } catch (error) {
+      // take() retries and reports the error.
+      options.warn(`The log's next segment is not ready: ${messageOf(error)}`);
+    } finally {
+      pending = null;
+    }
+  }
+
+  return {
+    prepare: (sequence) => {
+      if (spare !== null || attempted) return;
+      attempted = true;
+      pending = makeAhead(sequence);
+    },
+    take: async (sequence, sizeBytes) => {
+      await pending;
+      if (spare === null || spare.sizeBytes < sizeBytes) {
+        await make(sequence, sizeBytes);
+      }
+      const taken = spare;
+      spare = null;
+      attempted = false;
+      if (taken === null) throw new DiskFullError("the log's next segment");
+      return taken;
+    },
+    adopt: async (sequence) => {
+      const file = await files.open(logSegmentName(sequence));
+      spare = { sequence, file, sizeBytes: await file.size() };
+      await file.syncData();
+      await files.syncDirectory();
+    },
+    close: async () => {
+      await pending;
+      spare?.file.close();
+      spare = null;
+    },
+  };
+}

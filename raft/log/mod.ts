@@ -1,0 +1,8 @@
+/**
+ * The durable log store: a node's log, hard state and snapshots in a directory of files.
+ *
+ * @module
+ */
+export * from "./format.ts";
+export * from "./memory_store.ts";
+export * from "./store.ts";

@@ -1,0 +1,536 @@
+/**
+ * Recovery distinguishes torn writes from corruption, and loses no acknowledged write.
+ *
+ * What a crash may leave. Segments are zeros until a record is written, and bytes are written once (a truncated tail
+ * is zeroed again). So an unacknowledged write may show as any mix of its whole sectors and zeros, or as its first
+ * bytes followed by zeros. Anything else is corruption, and startup fails with file and offset. An invalid record is
+ * corrupt, not torn, if
+ *
+ * - a later record states that it was already durable (each record carries the offset up to which the segment was
+ *   synced; a commit index written without a sync does not advance that offset);
+ * - a later segment exists, whose header states where this one ends; or
+ * - no torn write looks like it: the first and last bytes of header and body are present, and it has no more zero
+ *   sectors than its header counts. So a flipped bit is distinguished from a torn write even in the last record.
+ *
+ * What cannot be detected: whole sectors or the end of the last acknowledged record became zeros, and nothing was
+ * written after it. That takes a disk that lost synced data, or an overwrite with zeros. A clean stop and every start
+ * close this gap with a sync marker in a new sector; between them only the last batch is exposed. The loss of the
+ * last segment's whole file cannot be detected either.
+ *
+ * @module
+ */
+import { crc32 } from "node:zlib";
+import { invariant, present } from "../../base/mod.ts";
+import type { Entry, HardState, Index } from "../core/mod.ts";
+import type { LogIdentity } from "../ports.ts";
+import {
+  CorruptLogError,
+  dataViewOf,
+  FORMAT_VERSION,
+  getUint53,
+  isUnwritten,
+  NewerFormatError,
+  SECTOR_BYTES,
+  setUint53,
+  trailingZerosStart,
+} from "./format.ts";
+import {
+  decodeBase,
+  decodeBatch,
+  getHardState,
+  inspectRecord,
+  type LogPosition,
+  putHardState,
+  readRecordHeader,
+  RECORD_ALIGNMENT,
+  type RecordInspection,
+  type RecordKind,
+} from "./record.ts";
+
+/** A segment's header fills its first sector. Magic, version and checksum keep their offsets in all versions. */
+export const SEGMENT_HEADER_BYTES: number = SECTOR_BYTES;
+
+const MAGIC = new TextEncoder().encode("PGRAFTLG");
+const CLUSTER_AT = 112;
+const CRC_AT = SEGMENT_HEADER_BYTES - 8;
+const LAST_BYTE = 0xd3;
+/** The longest cluster id, in UTF-8. */
+const MAX_CLUSTER_ID_BYTES = 255;
+
+/** A segment's file, as read. */
+export interface SegmentBytes {
+  /** The path for error messages. */
+  readonly name: string;
+  readonly sequence: number;
+  readonly bytes: Uint8Array;
+}
+
+/** A recovered segment. */
+export interface RecoveredSegment {
+  readonly sequence: number;
+  /** The highest index of any entry in it, overwritten ones too; 0 without entries. */
+  readonly maxIndex: Index;
+}
+
+/** Where the last segment's records end. */
+interface RecoveredTail {
+  readonly sequence: number;
+  /** The offset of the next record. */
+  readonly end: number;
+  /** The offset up to which the records prove that the segment was synced. */
+  readonly durable: number;
+  /** The end of the non-zero bytes. Those beyond `end` are from a torn write. */
+  readonly usedEnd: number;
+  /** Why the tail was truncated, or null. */
+  readonly cut: string | null;
+  /** Whether the last record can be lost without harm. */
+  readonly sealed: boolean;
+}
+
+/** The log recovered from the segments. */
+export interface RecoveredLog {
+  readonly identity: LogIdentity;
+  readonly hardState: HardState;
+  readonly base: LogPosition;
+  /** The entries after the base; their data are views into the segments. */
+  readonly entries: Entry[];
+  readonly segments: readonly RecoveredSegment[];
+  readonly tail: RecoveredTail;
+  /** Numbers of segments that no record was written to yet. */
+  readonly unused: readonly number[];
+  /** Numbers of segments that an interrupted compaction left over. */
+  readonly leftover: readonly number[];
+}
+
+interface SegmentWithHeader {
+  readonly segment: SegmentBytes;
+  readonly header: SegmentHeader;
+}
+
+/** The state of the log during replay. */
+interface Replay {
+  hardState: HardState;
+  base: LogPosition;
+  entries: Entry[];
+  last: LogPosition;
+  /** Whether the first segment starts mid-log, and no compaction or reset accounts for the earlier entries yet. */
+  needsBase: boolean;
+  maxIndex: Index;
+  /** The segments replayed so far. */
+  segments: RecoveredSegment[];
+  /** Whether the last record can be lost without harm. */
+  sealed: boolean;
+  durable: number;
+}
+
+/**
+ * Recovers a log from its segments without modifying them. The caller must zero a torn tail before it appends.
+ *
+ * @param segments The segments in ascending order, unused ones included.
+ * @returns The log, or null if no segment has a header yet.
+ * @throws {CorruptLogError} If data is damaged or missing in a way that no crash explains.
+ * @throws {NewerFormatError} When a newer version wrote a segment.
+ */
+export function recoverSegments(
+  segments: readonly SegmentBytes[],
+): RecoveredLog | null {
+  const heads = segments.map((segment) =>
+    inspectSegmentHeader(segment.bytes, segment.name)
+  );
+  const active = heads.findLastIndex((head) => head.state === "header");
+  for (let at = active + 1; at < segments.length; at++) {
+    requireUnused(segmentAt(segments, at), present(heads[at], "head"));
+  }
+  if (active < 0) return requireFresh(segments);
+  const run = contiguousRun(segments, heads, active);
+  const first = present(run[0], "first segment").header;
+  const replay: Replay = {
+    hardState: first.hardState,
+    base: first.last,
+    entries: [],
+    last: first.last,
+    needsBase: first.base.index < first.last.index,
+    maxIndex: 0,
+    segments: [],
+    sealed: true,
+    durable: 0,
+  };
+  let tail: RecoveredTail | null = null;
+  run.forEach(({ segment, header }, at) => {
+    requireSameStore(first, header, segment);
+    replay.maxIndex = 0;
+    const next = run[at + 1]?.header ?? null;
+    if (next === null) tail = replayLastSegment(segment, replay);
+    else replayClosedSegment(segment, next.previousEnd, replay);
+    const { maxIndex } = replay;
+    replay.segments.push({ sequence: segment.sequence, maxIndex });
+  });
+  const end = present<RecoveredTail>(tail, "tail");
+  requireComplete(replay, present(run[0], "first segment"), end);
+  return {
+    identity: first.identity,
+    hardState: replay.hardState,
+    base: replay.base,
+    entries: replay.entries,
+    segments: replay.segments,
+    tail: end,
+    unused: segments.slice(active + 1).map((segment) => segment.sequence),
+    leftover: segments.slice(0, active + 1 - run.length)
+      .map((segment) => segment.sequence),
+  };
+}
+
+function segmentAt(
+  segments: readonly SegmentBytes[],
+  at: number,
+): SegmentBytes {
+  return present(segments[at], `segment ${at}`);
+}
+
+/** Names another segment of the same directory. */
+function sibling(segment: SegmentBytes, sequence: number): string {
+  const prefix = segment.name.slice(
+    0,
+    -logSegmentName(segment.sequence).length,
+  );
+  return prefix + logSegmentName(sequence);
+}
+
+function requireUnused(
+  segment: SegmentBytes,
+  head: SegmentHeaderInspection,
+): void {
+  const proven = findSyncEvidence(segment, 0, 0);
+  if (head.state !== "damaged" && proven === null) return;
+  throw new CorruptLogError(segment.name, 0, "invalid segment header");
+}
+
+function requireFresh(segments: readonly SegmentBytes[]): null {
+  const first = segments[0];
+  if (first === undefined || first.sequence === 1) return null;
+  const missing = sibling(first, first.sequence - 1);
+  throw new CorruptLogError(missing, 0, "this segment of the log is missing");
+}
+
+/** Collects the consecutively numbered segments that end with the active one. */
+function contiguousRun(
+  segments: readonly SegmentBytes[],
+  heads: readonly SegmentHeaderInspection[],
+  active: number,
+): SegmentWithHeader[] {
+  const run: SegmentWithHeader[] = [];
+  for (let at = active; at >= 0; at--) {
+    const segment = segmentAt(segments, at);
+    const follower = run[0]?.segment.sequence ?? segment.sequence + 1;
+    if (segment.sequence + 1 !== follower) break;
+    const head = present(heads[at], "head");
+    if (head.state !== "header") {
+      throw new CorruptLogError(segment.name, 0, "invalid segment header");
+    }
+    if (head.header.sequence !== segment.sequence) {
+      const what = `it is segment ${head.header.sequence} under another name`;
+      throw new CorruptLogError(segment.name, 0, what);
+    }
+    run.unshift({ segment, header: head.header });
+  }
+  return run;
+}
+
+function requireSameStore(
+  first: SegmentHeader,
+  header: SegmentHeader,
+  segment: SegmentBytes,
+): void {
+  const a = first.identity;
+  const b = header.identity;
+  const same = a.clusterId === b.clusterId && a.nodeId === b.nodeId &&
+    a.incarnation === b.incarnation;
+  if (same) return;
+  throw new CorruptLogError(segment.name, 0, "it belongs to another store");
+}
+
+function requireComplete(
+  replay: Replay,
+  first: SegmentWithHeader,
+  tail: RecoveredTail,
+): void {
+  if (replay.needsBase) {
+    const missing = sibling(first.segment, first.segment.sequence - 1);
+    throw new CorruptLogError(missing, 0, "this segment of the log is missing");
+  }
+  const { commit } = replay.hardState;
+  if (commit <= replay.last.index) return;
+  throw new CorruptLogError(
+    sibling(first.segment, tail.sequence),
+    tail.end,
+    `entries up to ${commit} were committed, the log ends at ${replay.last.index}`,
+  );
+}
+
+/** Replays a segment other than the last. All of it was durable before the next one was started. */
+function replayClosedSegment(
+  segment: SegmentBytes,
+  end: number,
+  replay: Replay,
+): void {
+  const stop = replayRecords(segment, end, replay);
+  if (stop.finding === null && stop.offset === end) return;
+  const what = stop.finding?.what ?? "the next segment says it ends elsewhere";
+  throw new CorruptLogError(segment.name, stop.offset, what);
+}
+
+/** Replays the last segment, whose last records may be torn. */
+function replayLastSegment(
+  segment: SegmentBytes,
+  replay: Replay,
+): RecoveredTail {
+  const { bytes, name, sequence } = segment;
+  const { offset, finding } = replayRecords(segment, bytes.length, replay);
+  const usedEnd = trailingZerosStart(bytes, offset);
+  const tail = {
+    sequence,
+    end: offset,
+    durable: Math.min(replay.durable, offset),
+    usedEnd,
+    cut: null,
+    sealed: replay.sealed,
+  };
+  if (finding === null || usedEnd === offset) return tail;
+  if (finding.state === "damaged") {
+    throw new CorruptLogError(name, offset, finding.what);
+  }
+  const proven = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
+  if (proven !== null) {
+    const what = `${finding.what}, but a record at byte ${proven} ` +
+      "was written after it was durable";
+    throw new CorruptLogError(name, offset, what);
+  }
+  return { ...tail, cut: finding.what };
+}
+
+function replayRecords(
+  segment: SegmentBytes,
+  end: number,
+  replay: Replay,
+): {
+  offset: number;
+  finding: Exclude<RecordInspection, { state: "record" }> | null;
+} {
+  const { bytes, sequence } = segment;
+  const view = dataViewOf(bytes);
+  let offset = SEGMENT_HEADER_BYTES;
+  replay.durable = 0;
+  while (offset < end) {
+    const finding = inspectRecord(bytes, view, offset, sequence);
+    if (finding.state !== "record") return { offset, finding };
+    replay.durable = finding.header.durable;
+    replayRecord(segment, view, offset, finding.header.kind, replay);
+    offset += finding.header.sizeBytes;
+  }
+  return { offset, finding: null };
+}
+
+function replayRecord(
+  segment: SegmentBytes,
+  view: DataView,
+  offset: number,
+  kind: RecordKind,
+  replay: Replay,
+): void {
+  if (kind === "batch") return replayBatch(segment, view, offset, replay);
+  const base = decodeBase(view, offset);
+  replay.sealed = false;
+  if (kind === "reset") {
+    replay.needsBase = false;
+    replay.entries = [];
+    replay.last = base;
+    replay.maxIndex = 0;
+    replay.segments = replay.segments.map((each) => ({ ...each, maxIndex: 0 }));
+  } else {
+    if (base.index < replay.base.index) return;
+    replay.needsBase = false;
+    replay.entries.splice(0, base.index - replay.base.index);
+  }
+  replay.base = base;
+  if (replay.hardState.commit < base.index) {
+    replay.hardState = { ...replay.hardState, commit: base.index };
+  }
+}
+
+function replayBatch(
+  segment: SegmentBytes,
+  view: DataView,
+  offset: number,
+  replay: Replay,
+): void {
+  const batch = decodeBatch(segment.bytes, view, offset);
+  const { term, votedFor } = replay.hardState;
+  replay.hardState = batch.hardState ?? replay.hardState;
+  replay.sealed = batch.entries.length === 0 &&
+    term === replay.hardState.term && votedFor === replay.hardState.votedFor;
+  const first = batch.entries[0];
+  const last = batch.entries.at(-1);
+  if (first === undefined || last === undefined) return;
+  if (first.index > replay.last.index + 1) {
+    const what = `entry ${first.index} follows entry ${replay.last.index}`;
+    throw new CorruptLogError(segment.name, offset, what);
+  }
+  const kept = first.index - 1 - replay.base.index;
+  if (kept < replay.entries.length) {
+    replay.entries.length = Math.max(0, kept);
+  }
+  for (const entry of batch.entries) {
+    if (entry.index > replay.base.index) replay.entries.push(entry);
+  }
+  replay.last = last;
+  replay.maxIndex = Math.max(replay.maxIndex, last.index);
+}
+
+/**
+ * Searches for a record written after the offset `damage` was durable. It proves that no crash tore that data.
+ *
+ * @returns The record's offset, or null.
+ */
+function findSyncEvidence(
+  segment: SegmentBytes,
+  from: number,
+  damage: number,
+): number | null {
+  const { bytes, sequence } = segment;
+  invariant(from % RECORD_ALIGNMENT === 0, `search begins at ${from}`);
+  const view = dataViewOf(bytes);
+  for (let at = from; at < bytes.length; at += RECORD_ALIGNMENT) {
+    const header = readRecordHeader(bytes, view, at, sequence);
+    if (header !== null && header.durable > damage) return at;
+  }
+  return null;
+}
+
+/** A segment's header. It has the state that recovery needs to start at this segment. */
+interface SegmentHeader {
+  readonly identity: LogIdentity;
+  /** The segment's number; the first is 1. */
+  readonly sequence: number;
+  /** Where the segment before ends; 0 in the first. */
+  readonly previousEnd: number;
+  /** The hard state when the segment was begun. */
+  readonly hardState: HardState;
+  /** The log's base when the segment was begun. */
+  readonly base: LogPosition;
+  /** The log's last entry when the segment was begun. */
+  readonly last: LogPosition;
+}
+
+/** The result of inspecting a segment's header; see `RecordInspection` for the states. */
+type SegmentHeaderInspection =
+  | { readonly state: "header"; readonly header: SegmentHeader }
+  | { readonly state: "blank" | "torn" | "damaged" };
+
+/**
+ * Returns the file name of a segment.
+ *
+ * @param sequence Its number.
+ * @returns The name; names sort as numbers do.
+ */
+export function logSegmentName(sequence: number): string {
+  return `${String(sequence).padStart(16, "0")}.log`;
+}
+
+/**
+ * Reads the number out of a segment's file name.
+ *
+ * @param name Any file name.
+ * @returns The number, or null when it is no segment.
+ */
+export function segmentSequence(name: string): number | null {
+  const digits = /^(\d{16})\.log$/.exec(name)?.[1];
+  return digits === undefined ? null : Number(digits);
+}
+
+/**
+ * Encodes a segment's header.
+ *
+ * @param header The header.
+ * @returns One sector.
+ * @throws {RangeError} When the cluster id is too long.
+ */
+export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
+  const { identity } = header;
+  const clusterId = new TextEncoder().encode(identity.clusterId);
+  if (clusterId.length > MAX_CLUSTER_ID_BYTES) {
+    throw new RangeError(
+      `Cluster id of ${clusterId.length} bytes exceeds ${MAX_CLUSTER_ID_BYTES}: choose a shorter one`,
+    );
+  }
+  const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
+  const view = dataViewOf(bytes);
+  bytes.set(MAGIC);
+  view.setUint32(8, FORMAT_VERSION, true);
+  view.setUint32(12, clusterId.length, true);
+  setUint53(view, 16, header.sequence);
+  setUint53(view, 24, identity.nodeId);
+  setUint53(view, 32, identity.incarnation);
+  putHardState(view, 40, header.hardState);
+  setUint53(view, 64, header.base.index);
+  setUint53(view, 72, header.base.term);
+  setUint53(view, 80, header.last.index);
+  setUint53(view, 88, header.last.term);
+  setUint53(view, 96, header.previousEnd);
+  bytes.set(clusterId, CLUSTER_AT);
+  view.setUint32(CRC_AT, crc32(bytes.subarray(0, CRC_AT)), true);
+  bytes[SEGMENT_HEADER_BYTES - 1] = LAST_BYTE;
+  return bytes;
+}
+
+/**
+ * Validates and decodes a segment's header.
+ *
+ * @param bytes The segment.
+ * @param name Its name, for the error.
+ * @returns The header, or why there is none.
+ * @throws {NewerFormatError} When a newer version wrote it.
+ */
+function inspectSegmentHeader(
+  bytes: Uint8Array,
+  name: string,
+): SegmentHeaderInspection {
+  if (bytes.length < SEGMENT_HEADER_BYTES) {
+    return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
+  }
+  const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
+  const view = dataViewOf(head);
+  const whole = MAGIC.every((byte, at) => head[at] === byte) &&
+    view.getUint32(CRC_AT, true) === crc32(head.subarray(0, CRC_AT)) &&
+    head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
+  if (!whole) {
+    if (isUnwritten(head)) return { state: "blank" };
+    const torn = head[0] === 0 || head[SEGMENT_HEADER_BYTES - 1] === 0;
+    return { state: torn ? "torn" : "damaged" };
+  }
+  const version = view.getUint32(8, true);
+  if (version > FORMAT_VERSION) {
+    throw new NewerFormatError(name, version, FORMAT_VERSION);
+  }
+  return { state: "header", header: decodeHeader(head, view) };
+}
+
+function decodeHeader(head: Uint8Array, view: DataView): SegmentHeader {
+  const length = view.getUint32(12, true);
+  invariant(
+    length <= MAX_CLUSTER_ID_BYTES,
+    `cluster id of ${length} bytes in a valid header`,
+  );
+  const clusterId = head.subarray(CLUSTER_AT, CLUSTER_AT + length);
+  return {
+    identity: {
+      clusterId: new TextDecoder().decode(clusterId),
+      nodeId: getUint53(view, 24),
+      incarnation: getUint53(view, 32),
+    },
+    sequence: getUint53(view, 16),
+    previousEnd: getUint53(view, 96),
+    hardState: getHardState(view, 40),
+    base: { index: getUint53(view, 64), term: getUint53(view, 72) },
+    last: { index: getUint53(view, 80), term: getUint53(view, 88) },
+  };
+}

@@ -1,0 +1,562 @@
+import { crc32 } from "node:zlib";
+import { invariant, messageOf } from "../../base/mod.ts";
+import type { Configuration, Index, SnapshotMeta, Term } from "../core/mod.ts";
+import type { SnapshotWriter } from "../ports.ts";
+import type { FileSystem, StoreFile } from "./file_system.ts";
+import {
+  CorruptLogError,
+  dataViewOf,
+  ForeignStoreError,
+  FORMAT_VERSION,
+  getUint53,
+  NewerFormatError,
+  setUint53,
+  SnapshotGoneError,
+} from "./format.ts";
+
+/** The number of snapshots kept. A slow member may still be receiving the older one. */
+const KEPT_SNAPSHOTS = 2;
+/** The limit on unsynced snapshot data, so that it does not delay syncs of the log. */
+const MAX_UNSYNCED_BYTES = 8 * 1024 * 1024;
+const TEMPORARY_SUFFIX = ".tmp";
+/** Each block of a snapshot's content has its own checksum, so that any part read can be checked. */
+const SNAPSHOT_BLOCK_BYTES = 64 * 1024;
+
+const MAGIC = new TextEncoder().encode("PGRAFTSN");
+const END_MAGIC = new TextEncoder().encode("NSTFARGP");
+const PREFIX_BYTES = 20;
+const TRAILER_BYTES = 32;
+const MAX_META_BYTES = 1024 * 1024;
+
+/** The snapshots of a store. */
+export interface SnapshotStore {
+  readonly directory: string;
+  readonly files: FileSystem;
+  readonly clusterId: string;
+  readonly warn: (message: string) => void;
+  /** Complete snapshots, the newest first. */
+  kept: SnapshotFile[];
+  /** The errors of the damaged snapshots that were skipped. */
+  readonly damaged: readonly CorruptLogError[];
+  /** The names of the snapshots that are being renamed into place. */
+  readonly arriving: Set<string>;
+  nextTemporary: number;
+}
+
+/**
+ * Finds the newest snapshot that is complete. Changes nothing.
+ *
+ * @param files The directory.
+ * @param directory The path for error messages.
+ * @param clusterId The expected cluster id.
+ * @param warn Called for each damaged snapshot.
+ * @returns The snapshot store.
+ * @throws {ForeignStoreError} When the newest is another cluster's.
+ * @throws {NewerFormatError} When a newer version wrote it.
+ */
+export async function findSnapshots(
+  files: FileSystem,
+  directory: string,
+  clusterId: string,
+  warn: (message: string) => void,
+): Promise<SnapshotStore> {
+  const names = (await files.list()).filter(isSnapshotName).sort().reverse();
+  const kept: SnapshotFile[] = [];
+  const damaged: CorruptLogError[] = [];
+  for (const name of names) {
+    try {
+      kept.push(await checkNamed(files, directory, name));
+      break;
+    } catch (error) {
+      if (!(error instanceof CorruptLogError)) throw error;
+      damaged.push(error);
+      warn(`Skipping a damaged snapshot. ${error.message}`);
+    }
+  }
+  const owner = kept[0]?.clusterId ?? clusterId;
+  if (owner !== clusterId) {
+    throw new ForeignStoreError(
+      `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": choose another directory`,
+    );
+  }
+  return {
+    directory,
+    files,
+    clusterId,
+    warn,
+    kept,
+    damaged,
+    arriving: new Set(),
+    nextTemporary: 1,
+  };
+}
+
+async function checkNamed(
+  files: FileSystem,
+  directory: string,
+  name: string,
+): Promise<SnapshotFile> {
+  const file = await files.open(name);
+  try {
+    return await checkSnapshotFile(file, name, `${directory}/${name}`);
+  } finally {
+    file.close();
+  }
+}
+
+/**
+ * Deletes the temporary files of interrupted snapshot writes.
+ *
+ * @param files The directory.
+ */
+export async function removeTemporarySnapshots(
+  files: FileSystem,
+): Promise<void> {
+  for (const name of await files.list()) {
+    if (name.endsWith(TEMPORARY_SUFFIX)) await files.remove(name);
+  }
+}
+
+/**
+ * Reads a part of a snapshot.
+ *
+ * @param snapshots The snapshots.
+ * @param index The snapshot's index.
+ * @param offset Where to begin.
+ * @param maxBytes How much to read.
+ * @returns The bytes; empty at the end.
+ * @throws {SnapshotGoneError} When it is not kept.
+ * @throws {CorruptLogError} When it is damaged.
+ */
+export async function readStoredSnapshot(
+  snapshots: SnapshotStore,
+  index: Index,
+  offset: number,
+  maxBytes: number,
+): Promise<Uint8Array> {
+  const snapshot = snapshots.kept.find((each) => each.meta.index === index);
+  if (snapshot === undefined) throw new SnapshotGoneError(index);
+  const path = `${snapshots.directory}/${snapshot.name}`;
+  const file = await snapshots.files.open(snapshot.name);
+  try {
+    return await readSnapshotContent(file, snapshot, path, offset, maxBytes);
+  } finally {
+    file.close();
+  }
+}
+
+/** A snapshot that is being written. */
+interface SnapshotWriteState {
+  readonly snapshots: SnapshotStore;
+  readonly meta: Omit<SnapshotMeta, "sizeBytes">;
+  readonly temporary: string;
+  readonly file: StoreFile;
+  readonly head: Uint8Array;
+  contentBytes: number;
+  unsyncedBytes: number;
+  readonly blockCrcs: number[];
+  open: boolean;
+}
+
+/**
+ * Begins to write a snapshot.
+ *
+ * @param snapshots The snapshot store.
+ * @param meta The snapshot's metadata.
+ * @returns Its writer.
+ * @throws {DiskFullError} When there is no space; so do the writer's functions.
+ */
+export async function createSnapshotWriter(
+  snapshots: SnapshotStore,
+  meta: Omit<SnapshotMeta, "sizeBytes">,
+): Promise<SnapshotWriter> {
+  const temporary = `${snapshots.nextTemporary++}${TEMPORARY_SUFFIX}`;
+  const { index, term, configuration, configurationIndex } = meta;
+  const head = encodeSnapshotFileHeader({
+    clusterId: snapshots.clusterId,
+    index,
+    term,
+    configuration,
+    configurationIndex,
+  });
+  const file = await snapshots.files.create(temporary);
+  const writing: SnapshotWriteState = {
+    snapshots,
+    meta: { index, term, configuration, configurationIndex },
+    temporary,
+    file,
+    head,
+    contentBytes: 0,
+    unsyncedBytes: 0,
+    blockCrcs: [],
+    open: true,
+  };
+  await orAbort(writing, file.write(0, head));
+  return {
+    write: (data) => orAbort(writing, writeContent(writing, data)),
+    commit: () => orAbort(writing, commitSnapshot(writing)),
+    abort: () => abortSnapshot(writing),
+  };
+}
+
+async function orAbort<T>(
+  writing: SnapshotWriteState,
+  work: Promise<T>,
+): Promise<T> {
+  try {
+    return await work;
+  } catch (error) {
+    // If the file cannot be deleted now, the next start deletes it.
+    await abortSnapshot(writing).catch(() => {});
+    throw error;
+  }
+}
+
+async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
+  if (!writing.open) return;
+  writing.open = false;
+  writing.file.close();
+  await writing.snapshots.files.remove(writing.temporary);
+}
+
+async function writeContent(
+  writing: SnapshotWriteState,
+  data: Uint8Array,
+): Promise<void> {
+  const { index } = writing.meta;
+  invariant(writing.open, `the writer of snapshot ${index} is closed`);
+  const at = writing.head.length + writing.contentBytes;
+  await writing.file.write(at, data);
+  addChecksums(writing, data);
+  writing.contentBytes += data.length;
+  writing.unsyncedBytes += data.length;
+  if (writing.unsyncedBytes < MAX_UNSYNCED_BYTES) return;
+  writing.unsyncedBytes = 0;
+  await writing.file.syncData();
+}
+
+function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
+  const { blockCrcs, contentBytes } = writing;
+  let at = 0;
+  while (at < data.length) {
+    const filled = (contentBytes + at) % SNAPSHOT_BLOCK_BYTES;
+    const part = data.subarray(at, at + SNAPSHOT_BLOCK_BYTES - filled);
+    if (filled === 0) blockCrcs.push(crc32(part));
+    else {
+      const block = blockCrcs.length - 1;
+      blockCrcs[block] = crc32(part, blockCrcs[block]);
+    }
+    at += part.length;
+  }
+}
+
+async function commitSnapshot(
+  writing: SnapshotWriteState,
+): Promise<SnapshotMeta> {
+  const { snapshots, file, head, contentBytes, blockCrcs } = writing;
+  const { index, term } = writing.meta;
+  invariant(writing.open, `the writer of snapshot ${index} is closed`);
+  const end = encodeSnapshotTrailer(head, contentBytes, blockCrcs);
+  await file.write(head.length + contentBytes, end);
+  await file.syncData();
+  const name = snapshotName(index, term);
+  snapshots.arriving.add(name);
+  try {
+    await snapshots.files.rename(writing.temporary, name);
+    writing.open = false;
+    file.close();
+    await snapshots.files.syncDirectory();
+    const meta = { ...writing.meta, sizeBytes: contentBytes };
+    const rest = snapshots.kept.filter((each) => each.name !== name);
+    rest.push({
+      name,
+      meta,
+      clusterId: snapshots.clusterId,
+      contentAt: head.length,
+      blockCrcs: Uint32Array.from(blockCrcs),
+    });
+    rest.sort((a, b) => b.meta.index - a.meta.index);
+    snapshots.kept = rest.slice(0, KEPT_SNAPSHOTS);
+    await removeOlder(snapshots);
+    return meta;
+  } finally {
+    snapshots.arriving.delete(name);
+  }
+}
+
+/** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
+function isWanted(snapshots: SnapshotStore, name: string): boolean {
+  return snapshots.arriving.has(name) ||
+    snapshots.kept.some((each) => each.name === name);
+}
+
+async function removeOlder(snapshots: SnapshotStore): Promise<void> {
+  for (const name of await snapshots.files.list()) {
+    if (!isSnapshotName(name) || isWanted(snapshots, name)) continue;
+    try {
+      await snapshots.files.remove(name);
+    } catch (error) {
+      snapshots.warn(
+        `Snapshot "${name}" cannot be removed: ${messageOf(error)}`,
+      );
+    }
+  }
+}
+
+/** The header of a snapshot file. */
+interface SnapshotFileHeader {
+  readonly clusterId: string;
+  readonly index: Index;
+  readonly term: Term;
+  readonly configuration: Configuration;
+  readonly configurationIndex: Index;
+}
+
+/** A complete snapshot's file. */
+export interface SnapshotFile {
+  readonly name: string;
+  readonly meta: SnapshotMeta;
+  readonly clusterId: string;
+  /** Where the content begins. */
+  readonly contentAt: number;
+  /** The checksum of each block. */
+  readonly blockCrcs: Uint32Array;
+}
+
+/**
+ * Returns the file name of a snapshot.
+ *
+ * @param index Its index.
+ * @param term Its term.
+ * @returns The name; names sort as indexes do.
+ */
+export function snapshotName(index: Index, term: Term): string {
+  const pad = (value: number): string => String(value).padStart(16, "0");
+  return `${pad(index)}-${pad(term)}.snapshot`;
+}
+
+/**
+ * Whether a file name is that of a committed snapshot.
+ *
+ * @param name Any file name.
+ * @returns False for temporary and other files.
+ */
+function isSnapshotName(name: string): boolean {
+  return /^\d{16}-\d{16}\.snapshot$/.test(name);
+}
+
+/**
+ * Encodes a snapshot's header.
+ *
+ * @param head The header.
+ * @returns The bytes before the content.
+ */
+function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
+  const json = new TextEncoder().encode(JSON.stringify(head));
+  const bytes = new Uint8Array(PREFIX_BYTES + json.length);
+  const view = dataViewOf(bytes);
+  bytes.set(MAGIC);
+  view.setUint32(8, FORMAT_VERSION, true);
+  view.setUint32(12, json.length, true);
+  bytes.set(json, PREFIX_BYTES);
+  view.setUint32(16, crc32(json, crc32(bytes.subarray(0, 16))), true);
+  return bytes;
+}
+
+/**
+ * Encodes what comes after a snapshot's content: the blocks' checksums and a trailer.
+ *
+ * @param head The encoded header.
+ * @param contentBytes The content's size.
+ * @param blockCrcs The checksum of each block.
+ * @returns The bytes.
+ */
+function encodeSnapshotTrailer(
+  head: Uint8Array,
+  contentBytes: number,
+  blockCrcs: readonly number[],
+): Uint8Array {
+  const table = blockCrcs.length * 4;
+  const bytes = new Uint8Array(table + TRAILER_BYTES);
+  const view = dataViewOf(bytes);
+  blockCrcs.forEach((crc, at) => view.setUint32(at * 4, crc, true));
+  setUint53(view, table, contentBytes);
+  view.setUint32(table + 8, SNAPSHOT_BLOCK_BYTES, true);
+  view.setUint32(table + 12, crc32(head), true);
+  view.setUint32(table + 16, crc32(bytes.subarray(0, table + 16)), true);
+  bytes.set(END_MAGIC, table + 24);
+  return bytes;
+}
+
+/** Corruption at an offset. `withPathInErrors` catches it and adds the file's path. */
+class SnapshotDamageError extends Error {
+  readonly offset: number;
+
+  constructor(offset: number, what: string) {
+    super(what);
+    this.offset = offset;
+  }
+}
+
+async function readPart(
+  file: StoreFile,
+  offset: number,
+  length: number,
+): Promise<Uint8Array> {
+  const bytes = new Uint8Array(length);
+  const count = await file.read(offset, bytes);
+  if (count < length) {
+    throw new SnapshotDamageError(offset + count, "the file ends early");
+  }
+  return bytes;
+}
+
+async function readHead(
+  file: StoreFile,
+  name: string,
+): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
+  const prefix = await readPart(file, 0, PREFIX_BYTES);
+  const view = dataViewOf(prefix);
+  if (!MAGIC.every((byte, at) => prefix[at] === byte)) {
+    throw new SnapshotDamageError(0, "it does not begin as a snapshot");
+  }
+  const length = view.getUint32(12, true);
+  if (length > MAX_META_BYTES) {
+    throw new SnapshotDamageError(12, "its header is too long");
+  }
+  const bytes = await readPart(file, 0, PREFIX_BYTES + length);
+  const json = bytes.subarray(PREFIX_BYTES);
+  const crc = crc32(json, crc32(bytes.subarray(0, 16)));
+  if (crc !== view.getUint32(16, true)) {
+    throw new SnapshotDamageError(PREFIX_BYTES, "wrong checksum of its header");
+  }
+  const version = view.getUint32(8, true);
+  if (version > FORMAT_VERSION) {
+    throw new NewerFormatError(name, version, FORMAT_VERSION);
+  }
+  // The checksum and version are valid, so the JSON needs no validation.
+  const head: SnapshotFileHeader = JSON.parse(new TextDecoder().decode(json));
+  return { bytes, head };
+}
+
+async function readSnapshotFile(
+  file: StoreFile,
+  name: string,
+): Promise<SnapshotFile> {
+  const size = await file.size();
+  const { bytes, head } = await readHead(file, name);
+  const trailerAt = size - TRAILER_BYTES;
+  if (trailerAt < bytes.length) {
+    throw new SnapshotDamageError(size, "the file ends early");
+  }
+  const trailer = await readPart(file, trailerAt, TRAILER_BYTES);
+  const view = dataViewOf(trailer);
+  const sizeBytes = getUint53(view, 0);
+  const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
+  const tableAt = bytes.length + sizeBytes;
+  const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) &&
+    tableAt + blocks * 4 === trailerAt &&
+    view.getUint32(12, true) === crc32(bytes);
+  if (!whole) {
+    throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
+  }
+  const table = await readPart(file, tableAt, blocks * 4);
+  const crc = crc32(trailer.subarray(0, 16), crc32(table));
+  if (crc !== view.getUint32(16, true)) {
+    throw new SnapshotDamageError(tableAt, "wrong checksum of its trailer");
+  }
+  const blockCrcs = new Uint32Array(blocks);
+  const tableView = dataViewOf(table);
+  for (let at = 0; at < blocks; at++) {
+    blockCrcs[at] = tableView.getUint32(at * 4, true);
+  }
+  const { clusterId, ...rest } = head;
+  return {
+    name,
+    meta: { ...rest, sizeBytes },
+    clusterId,
+    contentAt: bytes.length,
+    blockCrcs,
+  };
+}
+
+async function readBlocks(
+  file: StoreFile,
+  snapshot: SnapshotFile,
+  offset: number,
+  length: number,
+): Promise<Uint8Array> {
+  const size = snapshot.meta.sizeBytes;
+  const end = Math.min(size, offset + length);
+  if (offset >= end) return new Uint8Array(0);
+  const first = Math.floor(offset / SNAPSHOT_BLOCK_BYTES);
+  const from = first * SNAPSHOT_BLOCK_BYTES;
+  const to = Math.ceil(end / SNAPSHOT_BLOCK_BYTES) * SNAPSHOT_BLOCK_BYTES;
+  const span = Math.min(size, to) - from;
+  const bytes = await readPart(file, snapshot.contentAt + from, span);
+  for (let at = 0; at < span; at += SNAPSHOT_BLOCK_BYTES) {
+    const block = bytes.subarray(at, at + SNAPSHOT_BLOCK_BYTES);
+    const number = first + at / SNAPSHOT_BLOCK_BYTES;
+    if (crc32(block) !== snapshot.blockCrcs[number]) {
+      const where = snapshot.contentAt + from + at;
+      throw new SnapshotDamageError(where, "wrong checksum of a block");
+    }
+  }
+  return bytes.subarray(offset - from, end - from);
+}
+
+async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
+  try {
+    return await work;
+  } catch (error) {
+    if (!(error instanceof SnapshotDamageError)) throw error;
+    throw new CorruptLogError(path, error.offset, error.message);
+  }
+}
+
+/**
+ * Reads a snapshot file's metadata and verifies all of its checksums.
+ *
+ * @param file The open file.
+ * @param name Its name.
+ * @param path The path for error messages.
+ * @returns The snapshot.
+ * @throws {CorruptLogError} When it is incomplete or damaged.
+ * @throws {NewerFormatError} When a newer version wrote it.
+ */
+function checkSnapshotFile(
+  file: StoreFile,
+  name: string,
+  path: string,
+): Promise<SnapshotFile> {
+  async function check(): Promise<SnapshotFile> {
+    const snapshot = await readSnapshotFile(file, name);
+    const step = SNAPSHOT_BLOCK_BYTES * 16;
+    for (let at = 0; at < snapshot.meta.sizeBytes; at += step) {
+      await readBlocks(file, snapshot, at, step);
+    }
+    return snapshot;
+  }
+  return withPathInErrors(path, check());
+}
+
+/**
+ * Reads a part of a snapshot's content and checks it.
+ *
+ * @param file The open file.
+ * @param snapshot The snapshot.
+ * @param path The path for error messages.
+ * @param offset Where in the content to begin.
+ * @param maxBytes How much to read.
+ * @returns The bytes; empty at the end.
+ * @throws {CorruptLogError} When it is damaged.
+ */
+function readSnapshotContent(
+  file: StoreFile,
+  snapshot: SnapshotFile,
+  path: string,
+  offset: number,
+  maxBytes: number,
+): Promise<Uint8Array> {
+  return withPathInErrors(path, readBlocks(file, snapshot, offset, maxBytes));
+}

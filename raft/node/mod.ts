@@ -1,0 +1,10 @@
+/**
+ * One Raft node: the driver connected to a store, a transport, a clock and a random source.
+ *
+ * @module
+ */
+export * from "./ports.ts";
+export * from "./server.ts";
+export * from "./sessions.ts";
+export * from "./types.ts";
+export * from "./wire.ts";

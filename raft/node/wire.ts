@@ -1,0 +1,393 @@
+import { Buffer } from "node:buffer";
+import {
+  type ByteWriter,
+  createByteWriter,
+  invariant,
+  reserveBytes,
+  shortLivedBytes,
+  varintSize,
+  writeVarint,
+} from "../../base/mod.ts";
+
+/** Why a machine refused an operation. Every member refuses the same ones. */
+const REFUSAL_REASONS = [
+  "malformed",
+  "invalid",
+  "out_of_range",
+  "full",
+] as const;
+/** First byte of the result of an operation that was carried out. */
+export const ACCEPTED = 0;
+const REFUSED = 1;
+/** The initial digest (FNV-1a, 32 bits). */
+export const DIGEST_START = 0x811c9dc5;
+const PRIME = 0x01000193;
+/** The target size of a snapshot piece; one large record may exceed it. */
+export const PIECE_BYTES = 64 * 1024;
+
+/**
+ * A read cursor. Reading past the end or invalid data sets `failed` and returns a zero value, so a decoder needs to
+ * check only once, at its end.
+ */
+export interface VarintReader {
+  readonly data: Uint8Array;
+  readonly buffer: Buffer;
+  at: number;
+  failed: boolean;
+}
+
+/**
+ * Creates a reader.
+ *
+ * @param data The input.
+ * @returns A reader at its first byte.
+ */
+export function createVarintReader(data: Uint8Array): VarintReader {
+  const buffer = Buffer.from(data.buffer, data.byteOffset, data.byteLength);
+  return { data, buffer, at: 0, failed: false };
+}
+
+/**
+ * Reads one byte.
+ *
+ * @param reader Advances by one byte.
+ * @returns The byte.
+ */
+export function readByte(reader: VarintReader): number {
+  const byte = reader.data[reader.at];
+  if (byte === undefined) {
+    reader.failed = true;
+    return 0;
+  }
+  reader.at += 1;
+  return byte;
+}
+
+/**
+ * Reads a number that {@linkcode writeVarint} wrote.
+ *
+ * @param reader Advances by 1 to 8 bytes.
+ * @returns A whole number from 0 to 2^53 - 1.
+ */
+export function readVarint(reader: VarintReader): number {
+  let value = 0;
+  let scale = 1;
+  while (scale <= 2 ** 49) {
+    const byte = readByte(reader);
+    value += (byte & 0x7f) * scale;
+    if (byte < 0x80) {
+      if (value <= Number.MAX_SAFE_INTEGER) return value;
+      break;
+    }
+    scale *= 128;
+  }
+  reader.failed = true;
+  return 0;
+}
+
+/**
+ * Reads a length-prefixed byte string.
+ *
+ * @param reader Advances past it.
+ * @returns The bytes as a byte string.
+ */
+export function readByteString(reader: VarintReader): ByteString {
+  const length = readVarint(reader);
+  const end = reader.at + length;
+  if (reader.failed || end > reader.data.length) {
+    reader.failed = true;
+    return "";
+  }
+  const value = reader.buffer.toString("latin1", reader.at, end);
+  reader.at = end;
+  return value;
+}
+
+/**
+ * Whether all bytes were read without an error.
+ *
+ * @param reader The reader, after the last field.
+ * @returns Whether the bytes were well formed.
+ */
+export function isFullyRead(reader: VarintReader): boolean {
+  return !reader.failed && reader.at === reader.data.length;
+}
+
+/**
+ * Creates a writer.
+ *
+ * @param capacityBytes The expected size; exact saves a copy.
+ * @returns An empty writer.
+ */
+export function createVarintWriter(capacityBytes: number): ByteWriter {
+  return createByteWriter(shortLivedBytes(capacityBytes));
+}
+
+/**
+ * Writes a length-prefixed byte string.
+ *
+ * @param writer Advances past it.
+ * @param value The bytes.
+ */
+export function writeLengthPrefixed(
+  writer: ByteWriter,
+  value: ByteString,
+): void {
+  writeVarint(writer, value.length);
+  const at = reserveBytes(writer, value.length);
+  writeByteString(value, writer.bytes, at);
+}
+
+/**
+ * Returns the number of bytes that {@linkcode writeLengthPrefixed} writes.
+ *
+ * @param value The bytes.
+ * @returns The size including the length prefix.
+ */
+export function lengthPrefixedSize(value: ByteString): number {
+  return varintSize(value.length) + value.length;
+}
+
+/**
+ * Bytes as a Latin-1 string, one character per byte. Such strings sort in byte order, work as `Map` keys and with
+ * `btoa` and `atob`, and take a quarter of the memory of small `Uint8Array`s.
+ */
+export type ByteString = string;
+
+/**
+ * Reads part of `data` as a byte string.
+ *
+ * @param data The bytes, which are copied.
+ * @param start Where to begin.
+ * @param end Where to stop, exclusive.
+ * @returns The byte string.
+ */
+export function bytesToByteString(
+  data: Uint8Array,
+  start = 0,
+  end = data.length,
+): ByteString {
+  return Buffer.from(data.buffer, data.byteOffset, data.byteLength)
+    .toString("latin1", start, end);
+}
+
+/**
+ * Writes a byte string into `target`.
+ *
+ * @param value The byte string.
+ * @param target The destination; must be large enough.
+ * @param offset The first position written.
+ */
+function writeByteString(
+  value: ByteString,
+  target: Uint8Array,
+  offset: number,
+): void {
+  const length = value.length;
+  for (let i = 0; i < length; i++) target[offset + i] = value.charCodeAt(i);
+}
+
+/**
+ * Converts a byte string to bytes.
+ *
+ * @param value The byte string.
+ * @returns Its bytes, in an array of their own.
+ */
+export function byteStringToBytes(value: ByteString): Uint8Array<ArrayBuffer> {
+  const bytes = new Uint8Array(value.length);
+  writeByteString(value, bytes, 0);
+  return bytes;
+}
+
+/**
+ * Encodes text as a byte string.
+ *
+ * @param text Any text.
+ * @returns Its UTF-8 bytes as a byte string.
+ *
+ * @example Usage
+ * ```ts
+ * import { textToByteString } from "./wire.ts";
+ *
+ * const key = textToByteString("Zürich");
+ * if (key.length !== 7) throw new Error("ü takes two bytes");
+ * ```
+ */
+export function textToByteString(text: string): ByteString {
+  return bytesToByteString(new TextEncoder().encode(text));
+}
+
+/** One of {@linkcode REFUSAL_REASONS}. */
+type MachineRefusalReason = typeof REFUSAL_REASONS[number];
+
+/** The result of an operation that changed nothing because it cannot be done. */
+export interface MachineRefusal {
+  readonly type: "refused";
+  readonly reason: MachineRefusalReason;
+  /** A human-readable explanation. */
+  readonly message: string;
+}
+
+/**
+ * Encodes a refusal.
+ *
+ * @param reason The reason code.
+ * @param message A human-readable explanation.
+ * @returns The result.
+ */
+export function encodeMachineRefusal(
+  reason: MachineRefusalReason,
+  message: string,
+): Uint8Array {
+  const text = new TextEncoder().encode(message);
+  const data = new Uint8Array(2 + text.length);
+  data[0] = REFUSED;
+  data[1] = REFUSAL_REASONS.indexOf(reason);
+  data.set(text, 2);
+  return data;
+}
+
+/**
+ * Decodes a result as a refusal.
+ *
+ * @param data What `applyOperation` returned.
+ * @returns The refusal, or null when the operation was carried out.
+ * @throws {RangeError} If the bytes are not a result of one of these state machines.
+ */
+export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
+  const reader = createVarintReader(data);
+  const status = readByte(reader);
+  if (!reader.failed && status === ACCEPTED) return null;
+  const reason = REFUSAL_REASONS[readByte(reader)];
+  if (reader.failed || status !== REFUSED || reason === undefined) {
+    throw unreadableResultError();
+  }
+  const message = new TextDecoder().decode(data.subarray(reader.at));
+  return { type: "refused", reason, message };
+}
+
+/**
+ * Creates the error for a result that cannot be decoded.
+ *
+ * @returns The error.
+ */
+export function unreadableResultError(): RangeError {
+  return new RangeError(
+    "Cannot decode the result of an operation: another program or version made it; run the same version on every member",
+  );
+}
+
+/**
+ * Adds an integer to a digest.
+ *
+ * @param digest The digest so far.
+ * @param value A safe integer.
+ * @returns The new digest.
+ */
+export function digestNumber(digest: number, value: number): number {
+  const high = Math.floor(value / 0x100000000);
+  return Math.imul(Math.imul(digest ^ (value | 0), PRIME) ^ high, PRIME) >>> 0;
+}
+
+/**
+ * Adds a byte string and its length to a digest.
+ *
+ * @param digest The digest so far.
+ * @param value The byte string.
+ * @returns The new digest.
+ */
+export function digestByteString(digest: number, value: ByteString): number {
+  let hash = digestNumber(digest, value.length);
+  for (let i = 0; i < value.length; i++) {
+    hash = Math.imul(hash ^ value.charCodeAt(i), PRIME);
+  }
+  return hash >>> 0;
+}
+
+/**
+ * Adds bytes and their length to a digest.
+ *
+ * @param digest The digest so far.
+ * @param value The bytes.
+ * @returns The new digest.
+ */
+export function digestBytes(digest: number, value: Uint8Array): number {
+  let hash = digestNumber(digest, value.length);
+  for (const byte of value) hash = Math.imul(hash ^ byte, PRIME);
+  return hash >>> 0;
+}
+
+/** Produces the pieces of a snapshot. */
+export interface PieceSource {
+  /** Makes the next piece, or null when there is no more. */
+  next(): Uint8Array | null;
+  /** Called once: at the end, on `return()`, or when `next` throws. */
+  release(): void;
+}
+
+/**
+ * Iterates lazily over a snapshot's pieces. A generator would leak the source: if it is abandoned before its first
+ * `next()`, its `finally` never runs.
+ *
+ * @param source Produces one piece per call.
+ * @param onClose Called after the source is released.
+ * @returns A single-use iterator.
+ */
+function lazyPieces(
+  source: PieceSource,
+  onClose: () => void,
+): IterableIterator<Uint8Array> {
+  let open = true;
+  function close(): IteratorReturnResult<undefined> {
+    if (open) {
+      open = false;
+      source.release();
+      onClose();
+    }
+    return { done: true, value: undefined };
+  }
+  function next(): IteratorResult<Uint8Array> {
+    if (!open) return close();
+    let piece: Uint8Array | null = null;
+    try {
+      piece = source.next();
+    } finally {
+      if (piece === null) close();
+    }
+    return piece === null ? close() : { done: false, value: piece };
+  }
+  const pieces: IterableIterator<Uint8Array> = {
+    next,
+    return: close,
+    [Symbol.iterator]: () => pieces,
+  };
+  return pieces;
+}
+
+/**
+ * Makes a state machine's `createSnapshot`, which allows one snapshot at a time.
+ *
+ * @param open Starts a snapshot of the current state.
+ */
+export function oneSnapshotAtATime(
+  open: () => PieceSource,
+): () => Iterable<Uint8Array> {
+  let isOpen = false;
+  return () => {
+    invariant(!isOpen, "another snapshot is still in progress");
+    isOpen = true;
+    return lazyPieces(open(), () => isOpen = false);
+  };
+}
+
+/**
+ * Makes the error for a snapshot that cannot be restored.
+ *
+ * @param what What is wrong with it, as a clause.
+ * @returns The error.
+ */
+export function badSnapshotError(what: string): RangeError {
+  return new RangeError(
+    `Cannot restore the snapshot: ${what}; take it again from another member`,
+  );
+}

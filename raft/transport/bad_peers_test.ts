@@ -1,0 +1,280 @@
+import { assert, assertEquals } from "@std/assert";
+import { present, seededRandom } from "../../base/mod.ts";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
+import {
+  authenticatorOf,
+  introduce,
+  proveHello,
+  SHORT_TIMEOUTS,
+  startTransportNode,
+  type TransportTestNode,
+  untilConnected,
+  untilTransport,
+  withNodes,
+} from "../../tests/kits/raft/http/transport_kit.ts";
+import { encodeFrames } from "./codec.ts";
+import type { HelloFrame } from "./frame.ts";
+import {
+  CHALLENGE_PATH,
+  VERSION_HEADER,
+  WIRE_VERSION,
+} from "./peer_protocol.ts";
+
+const HELLO: HelloFrame = {
+  type: "hello",
+  clusterId: "cluster-a",
+  nodeId: 9,
+  incarnation: 1,
+  bootId: "b",
+  proof: "",
+  signature: "",
+};
+
+/** Stands for node 9: answers every opening with these bytes. */
+interface FakePeer {
+  readonly address: string;
+  openings(): number;
+  close(): Promise<void>;
+}
+
+/** Makes a hello that is proved. */
+type Greet = (changes?: Partial<HelloFrame>) => HelloFrame;
+
+function fakePeer(
+  answer: (greet: Greet) => ReadableStream<Uint8Array<ArrayBuffer>>,
+  version = WIRE_VERSION,
+): FakePeer {
+  const port = freePort();
+  const abort = new AbortController();
+  let openings = 0;
+  const server = Deno.serve(
+    {
+      port,
+      hostname: "127.0.0.1",
+      signal: abort.signal,
+      onListen: () => {},
+    },
+    (request) => {
+      if (request.url.endsWith(CHALLENGE_PATH)) {
+        const headers = { [VERSION_HEADER]: String(version) };
+        return new Response(null, { status: 204, headers });
+      }
+      openings += 1;
+      return new Response(
+        answer((changes) => proveHello(request, { ...HELLO, ...changes })),
+      );
+    },
+  );
+  return {
+    address: `127.0.0.1:${port}`,
+    openings: () => openings,
+    close: async () => {
+      abort.abort();
+      await server.finished;
+    },
+  };
+}
+
+/** A body that goes on after its bytes, as a stream does. */
+function openBody(
+  ...chunks: readonly Uint8Array<ArrayBuffer>[]
+): ReadableStream<Uint8Array<ArrayBuffer>> {
+  return new ReadableStream({
+    start: (controller) => {
+      for (const chunk of chunks) controller.enqueue(chunk);
+    },
+  });
+}
+
+/** Two nodes that talk, one of which also has the fake for a peer. */
+async function besideFake(
+  fake: FakePeer,
+  run: (victim: TransportTestNode) => Promise<void>,
+): Promise<void> {
+  try {
+    await withNodes([{}, {}], async (a, b) => {
+      introduce([a, b]);
+      await untilConnected([a, b]);
+      a.transport.setPeers(new Map([[2, b.address], [9, fake.address]]));
+      await run(a);
+      const before = a.messages.length;
+      b.transport.send(message("heartbeat", 2));
+      await untilTransport(
+        "others are heard",
+        () => a.messages.length > before,
+      );
+    });
+  } finally {
+    await fake.close();
+  }
+}
+
+function message(
+  kind: "heartbeat" | "vote",
+  from: number,
+  to = 1,
+): ReturnType<typeof sampleMessage> {
+  const options = { from, to, maxDataBytes: 10 };
+  return sampleMessage(seededRandom(1), kind, options);
+}
+
+function noise(length: number, seed: number): Uint8Array<ArrayBuffer> {
+  const random = seededRandom(seed);
+  return Uint8Array.from({ length }, () => random.next() * 256);
+}
+
+const BAD_STREAMS: readonly [
+  string,
+  (hello: HelloFrame) => Uint8Array<ArrayBuffer>[],
+][] = [
+  ["garbage", () => [noise(5000, 1)]],
+  ["garbage after its hello", (hello) => [
+    encodeFrames([hello]),
+    Uint8Array.of(0, 0, 0, 2, 99, 99),
+  ]],
+  ["an oversized frame", (hello) => [
+    encodeFrames([hello]),
+    Uint8Array.of(0x7f, 0xff, 0xff, 0xff, 20),
+  ]],
+  ["a message before its hello", () => [
+    encodeFrames([{ type: "message", message: message("vote", 9) }]),
+  ]],
+  ["a message of another node", (hello) => [
+    encodeFrames([hello]),
+    encodeFrames([{ type: "message", message: message("vote", 2) }]),
+  ]],
+  ["a message to another node", (hello) => [
+    encodeFrames([hello, { type: "message", message: message("vote", 9, 5) }]),
+  ]],
+  ["a second hello", (hello) => [encodeFrames([hello, hello])]],
+];
+
+Deno.test("createHttpTransport() drops a stream that carries what it must not, and tries again", async (t) => {
+  for (const [what, chunks] of BAD_STREAMS) {
+    await t.step(what, async () => {
+      const fake = fakePeer((greet) => openBody(...chunks(greet())));
+      await besideFake(fake, async (victim) => {
+        await untilTransport("it was opened again", () => fake.openings() >= 3);
+        assertEquals(victim.messages, []);
+      });
+    });
+  }
+});
+
+Deno.test("createHttpTransport() drops a stream that falls silent, and tries again", async () => {
+  const fake = fakePeer((greet) => openBody(encodeFrames([greet()])));
+  await besideFake(fake, async (victim) => {
+    await untilTransport("it was opened again", () => fake.openings() >= 2);
+    assert(!victim.evidence.includes("gone 9"));
+  });
+});
+
+Deno.test("createHttpTransport() gives up an opening that is never answered", async () => {
+  const fake = fakePeer(() => openBody());
+  const node = await startTransportNode(1, { limits: { openTimeoutMs: 30 } });
+  try {
+    node.transport.setPeers(new Map([[9, fake.address]]));
+    await untilTransport("it was opened again", () => fake.openings() >= 3);
+    assertEquals(node.evidence, []);
+  } finally {
+    await node.transport.stop();
+    await fake.close();
+  }
+});
+
+Deno.test("createHttpTransport() survives connections that say nothing or nonsense", async () => {
+  await withNodes([{}, {}], async (a, b) => {
+    const { host: hostname, port } = present(a.transport.address(), "address");
+    const raw: Deno.TcpConn[] = [];
+    try {
+      for (let count = 0; count < 20; count++) {
+        const connection = await Deno.connect({ hostname, port });
+        raw.push(connection);
+        if (count % 2 === 0) await connection.write(noise(500, count));
+      }
+      introduce([a, b]);
+      await untilConnected([a, b]);
+      b.transport.send(message("heartbeat", 2));
+      await untilTransport("it is heard", () => a.messages.length === 1);
+    } finally {
+      for (const connection of raw) connection.close();
+    }
+  });
+});
+
+Deno.test("createHttpTransport() refuses a request with an invalid Host header", async () => {
+  await withNodes([{}], async (node) => {
+    const { host: hostname, port } = present(
+      node.transport.address(),
+      "address",
+    );
+    for (const line of ["GET /raft/v1/stream/main", "POST /raft/v1/message"]) {
+      using connection = await Deno.connect({ hostname, port });
+      const text = `${line} HTTP/1.1\r\nHost: (a: b\r\n\r\n`;
+      await connection.write(new TextEncoder().encode(text));
+      const buffer = new Uint8Array(1024);
+      const count = await connection.read(buffer) ?? 0;
+      const answer = new TextDecoder().decode(buffer.subarray(0, count));
+      assertEquals(answer.split("\r\n")[0], "HTTP/1.1 421 Misdirected Request");
+    }
+  });
+});
+
+for (const version of [2, WIRE_VERSION + 1]) {
+  Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
+    const fake = fakePeer(
+      (greet) => openBody(encodeFrames([greet()])),
+      version,
+    );
+    const node = await startTransportNode(1);
+    try {
+      node.transport.setPeers(new Map([[9, fake.address]]));
+      await untilTransport("it was refused", () => node.refusals.length > 0);
+      assertEquals([node.refusals, fake.openings()], [["9 other_protocol"], 0]);
+    } finally {
+      await node.transport.stop();
+      await fake.close();
+    }
+  });
+}
+
+Deno.test("createHttpTransport() believes no server that does not know the secret", async () => {
+  const forger = authenticatorOf(new TextEncoder().encode("a guess"));
+  const fake = fakePeer(() =>
+    openBody(encodeFrames([
+      { ...HELLO, proof: forger.challenge() },
+      { type: "message", message: message("vote", 9) },
+    ]))
+  );
+  const node = await startTransportNode(1);
+  try {
+    node.transport.setPeers(new Map([[9, fake.address]]));
+    await untilTransport("it was refused", () => node.refusals.length > 0);
+    assertEquals(node.refusals, ["9 unproven"]);
+    assertEquals([node.messages, node.evidence], [[], []]);
+  } finally {
+    await node.transport.stop();
+    await fake.close();
+  }
+});
+
+Deno.test("createHttpTransport() tells that another process answers in a peer's place", async () => {
+  let boots = 0;
+  const fake = fakePeer((greet) => {
+    boots += 1;
+    return openBody(encodeFrames([greet({ bootId: `boot ${boots}` })]));
+  });
+  const node = await startTransportNode(1, {
+    limits: { ...SHORT_TIMEOUTS, silenceMs: 60 },
+  });
+  try {
+    node.transport.setPeers(new Map([[9, fake.address]]));
+    await untilTransport("it stood twice", () => node.evidence.length >= 3);
+    const told = node.evidence.slice(0, 3);
+    assertEquals(told, ["present 9", "gone 9", "present 9"]);
+  } finally {
+    await node.transport.stop();
+    await fake.close();
+  }
+});

@@ -1,0 +1,400 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { seededRandom, systemClock } from "../../base/mod.ts";
+import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
+import {
+  authenticatorOf,
+  TEST_SECRET,
+} from "../../tests/kits/raft/http/transport_kit.ts";
+import type { Message } from "../core/mod.ts";
+import {
+  type Authenticator,
+  type AuthProof,
+  createAuthenticator,
+  createKeyPair,
+  type ListedMember,
+  type MemberKeys,
+  removedContent,
+  type SignedRequest,
+  signWith,
+} from "./auth.ts";
+import { encodeFrames } from "./codec.ts";
+import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
+import { createPeerHandler, type PeerHandlerOptions } from "./handler.ts";
+import {
+  createOutgoingStream,
+  createSendQueue,
+  type OutgoingStream,
+} from "./outgoing_stream.ts";
+import {
+  CHALLENGE_HEADER,
+  CHALLENGE_PATH,
+  DOWNLOAD_PATH,
+  limitsFrom,
+  MESSAGE_PATH,
+  randomToken,
+  readProof,
+  REFUSAL_HEADER,
+  signedRequestHeaders,
+  STREAM_PATH,
+  WIRE_VERSION,
+} from "./peer_protocol.ts";
+
+const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
+const HERE: Deno.ServeHandlerInfo = {
+  remoteAddr: { transport: "tcp", hostname: "127.0.0.1", port: 40_000 },
+  completed: Promise.resolve(),
+};
+
+const NOTHING: AuthProof = { mac: "", signature: "" };
+
+interface Fixture {
+  readonly handler: Deno.ServeHandler;
+  readonly authenticator: Authenticator;
+  readonly messages: Message[];
+  readonly opened: string[];
+}
+
+function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
+  return ReadableStream.from(
+    pieces.map((text) => new TextEncoder().encode(text)),
+  );
+}
+
+function outletOf(hello: HelloFrame): OutgoingStream {
+  const { maxBulkQueueBytes: maxBytes, maxQueueMessages: maxMessages } = LIMITS;
+  return createOutgoingStream({
+    hello,
+    readerBootId: "b",
+    queue: createSendQueue({ maxBytes, maxMessages, maxUrgentMessages: 1 }),
+    maxChunkBytes: LIMITS.maxChunkBytes,
+    onClosed: () => {},
+  });
+}
+
+function fixture(
+  authenticator = authenticatorOf(TEST_SECRET),
+  more: Partial<PeerHandlerOptions> = {},
+): Fixture {
+  const messages: Message[] = [];
+  const opened: string[] = [];
+  const handler = createPeerHandler({
+    self: { clusterId: "c", nodeId: 2, incarnation: 9, bootId: "b" },
+    authenticator,
+    names: new Set(["node2"]),
+    limits: LIMITS,
+    clock: systemClock(),
+    isServing: () => true,
+    openOutgoingStream: ({ from: peer }, channel, hello) => {
+      opened.push(`${peer} ${channel}`);
+      return peer === 999 ? null : outletOf(hello);
+    },
+    onCall: (name, body) =>
+      Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
+    onDownload: (name) =>
+      Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
+    onMessage: (message) => messages.push(message),
+    keys: null,
+    ...more,
+  });
+  return { handler, authenticator, messages, opened };
+}
+
+async function claimBy(
+  { handler }: Fixture,
+  changes: Partial<SignedRequest> = {},
+): Promise<SignedRequest> {
+  const url = `http://node2${CHALLENGE_PATH}`;
+  const response = await handler(new Request(url), HERE);
+  return {
+    method: "GET",
+    path: `${STREAM_PATH}main`,
+    clusterId: "c",
+    from: 1,
+    incarnation: 5,
+    bootId: randomToken(),
+    to: 2,
+    nonce: randomToken(),
+    challenge: response.headers.get(CHALLENGE_HEADER) ?? "",
+    version: WIRE_VERSION,
+    configurationIndex: 0,
+    body: new Uint8Array(0),
+    ...changes,
+  };
+}
+
+async function ask(
+  { handler }: Fixture,
+  signedRequest: SignedRequest,
+  proof: AuthProof,
+): Promise<[number, string | null]> {
+  const request = new Request(`http://node2${signedRequest.path}`, {
+    method: signedRequest.method,
+    headers: signedRequestHeaders(signedRequest, proof),
+    ...(signedRequest.method === "GET"
+      ? {}
+      : { body: signedRequest.body.slice() }),
+  });
+  const response = await handler(request, HERE);
+  const answer = response.headers.get(REFUSAL_HEADER);
+  await response.body?.cancel();
+  return [response.status, answer];
+}
+
+function vote(from: number, to: number): Uint8Array {
+  const options = { from, to, maxDataBytes: 0 };
+  const message = sampleMessage(seededRandom(1), "vote", options);
+  return encodeFrames([{ type: "message", message }]).slice(FRAME_HEADER_BYTES);
+}
+
+Deno.test("createPeerHandler() opens a stream for a peer that proves itself, once for each proof", async () => {
+  const node = fixture();
+  const signedRequest = await claimBy(node);
+  const proof = node.authenticator.signRequest(signedRequest);
+  assertEquals(await ask(node, signedRequest, proof), [200, null]);
+  assertEquals(await ask(node, signedRequest, proof), [401, "stale_challenge"]);
+  assertEquals(node.opened, ["1 main"]);
+});
+
+Deno.test("createPeerHandler() refuses openings, and says why", async (t) => {
+  const cases: [string, Partial<SignedRequest>, number, string][] = [
+    ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
+    ["another node", { to: 3 }, 421, "wrong_node"],
+    ["its own id", { from: 2 }, 421, "wrong_node"],
+    ["no challenge", { challenge: "" }, 401, "stale_challenge"],
+    ["an unknown lane", { path: `${STREAM_PATH}side` }, 400, "malformed"],
+    ["an unknown path", { path: "/raft/v1/" }, 400, "malformed"],
+    ["another method", { method: "PUT" }, 400, "malformed"],
+    ["a node id beyond 1000", { from: 1001 }, 400, "malformed"],
+    ["no cluster", { clusterId: "" }, 400, "malformed"],
+    ["no nonce", { nonce: "x" }, 400, "malformed"],
+    [
+      "an incarnation that is no number",
+      {
+        incarnation: -1,
+      },
+      400,
+      "malformed",
+    ],
+    ["a stranger too many", { from: 999 }, 503, "unavailable"],
+    ["a newer protocol", { version: WIRE_VERSION + 1 }, 400, "other_protocol"],
+    ["an earlier commit", { version: 2 }, 400, "other_protocol"],
+  ];
+  for (const [what, changes, status, reason] of cases) {
+    await t.step(what, async () => {
+      const node = fixture();
+      const signedRequest = await claimBy(node, changes);
+      const proof = node.authenticator.signRequest(signedRequest);
+      assertEquals(await ask(node, signedRequest, proof), [status, reason]);
+      assertEquals(node.messages, []);
+    });
+  }
+});
+
+Deno.test("createPeerHandler() refuses who does not know the secret", async () => {
+  const node = fixture();
+  const signedRequest = await claimBy(node);
+  const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(
+    signedRequest,
+  );
+  for (const proof of [forged, NOTHING]) {
+    assertEquals(await ask(node, signedRequest, proof), [401, "wrong_secret"]);
+  }
+  assertEquals(node.opened, []);
+});
+
+Deno.test("createPeerHandler() answers no web page, also not under a name that leads here for a moment", async (t) => {
+  const cases: [string, string, Record<string, string>, number][] = [
+    ["its name", "node2", {}, 204],
+    ["its name in capitals", "NODE2:7400", {}, 204],
+    ["an IPv4 address", "10.0.0.2:7400", {}, 204],
+    ["an IPv6 address", "[fd00::2]:7400", {}, 204],
+    ["a name of somebody else", "evil.example:7400", {}, 421],
+    ["a name that begins as an address", "10.0.0.2.evil.example", {}, 421],
+    ["a page of the same name", "node2", { origin: "http://node2" }, 400],
+    ["a page without a name", "10.0.0.2", { origin: "null" }, 400],
+  ];
+  for (const [what, host, headers, status] of cases) {
+    await t.step(what, async () => {
+      const request = new Request(`http://${host}${CHALLENGE_PATH}`, {
+        headers,
+      });
+      const response = await fixture().handler(request, HERE);
+      await response.body?.cancel();
+      assertEquals(response.status, status);
+      assertEquals(response.headers.has(CHALLENGE_HEADER), status === 204);
+    });
+  }
+});
+
+Deno.test("createPeerHandler() takes a message from whom it names, and no other body", async (t) => {
+  const cases: [string, Uint8Array, number][] = [
+    ["a message of the caller", vote(1, 2), 204],
+    ["a message of another node", vote(3, 2), 400],
+    ["a message to another node", vote(1, 3), 400],
+    ["noise", Uint8Array.of(99, 1, 2), 400],
+    ["nothing", new Uint8Array(0), 400],
+    ["too much", new Uint8Array(1001), 400],
+  ];
+  for (const [what, body, status] of cases) {
+    await t.step(what, async () => {
+      const node = fixture();
+      const asked = { method: "POST", path: MESSAGE_PATH, body };
+      const signedRequest = await claimBy(node, asked);
+      const proof = node.authenticator.signRequest(signedRequest);
+      const [answered] = await ask(node, signedRequest, proof);
+      assertEquals(answered, status);
+      assertEquals(node.messages.length, status === 204 ? 1 : 0);
+    });
+  }
+});
+
+Deno.test("createPeerHandler() does not wait for a body for ever, and serves no more than its bound at once", async () => {
+  const node = fixture();
+  const signedRequest = await claimBy(node, {
+    method: "POST",
+    path: MESSAGE_PATH,
+  });
+  const hanging = (): Promise<Response> => {
+    const request = new Request(`http://node2${MESSAGE_PATH}`, {
+      method: "POST",
+      headers: signedRequestHeaders(signedRequest, NOTHING),
+      body: new ReadableStream(),
+    });
+    return Promise.resolve(node.handler(request, HERE));
+  };
+  const answers = await Promise.all([hanging(), hanging(), hanging()]);
+  const statuses = answers.map((answer) => answer.status);
+  assertEquals(statuses, [400, 400, 503]);
+  for (const answer of answers) await answer.body?.cancel();
+  assert((await hanging().then((answer) => answer.status)) === 400);
+});
+
+Deno.test("createPeerHandler() feeds a peer that proves itself, and says who feeds it", async () => {
+  const node = fixture();
+  const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
+    const signedRequest = await claimBy(node, { method: "POST", path });
+    const headers = signedRequestHeaders(
+      signedRequest,
+      proof ?? node.authenticator.signRequest(signedRequest),
+    );
+    const request = new Request(`http://node2${path}`, {
+      method: "POST",
+      headers,
+    });
+    const response = await node.handler(request, HERE);
+    const responder = { nodeId: 2, incarnation: 9, bootId: "b" };
+    const answer = readProof(response.headers);
+    if (response.ok) {
+      assert(
+        node.authenticator.verifyResponse(signedRequest, responder, answer),
+      );
+    }
+    return response;
+  };
+  assertEquals(await (await ask(`${DOWNLOAD_PATH}much`)).text(), "abc");
+  for (
+    const [path, proof, status] of [
+      [`${DOWNLOAD_PATH}other`, undefined, 503],
+      [`${DOWNLOAD_PATH}much`, NOTHING, 401],
+    ] as const
+  ) {
+    const response = await ask(path, proof);
+    await response.body?.cancel();
+    assertEquals(response.status, status);
+  }
+});
+
+Deno.test("who only says that it was a member learns nothing of the secret, and nothing that another would believe", async () => {
+  const pair = createKeyPair();
+  const keys: MemberKeys = {
+    memberOf: () => null,
+    index: () => 10,
+    ownIndex: () => 10,
+    isCommitted: () => true,
+    sign: (data) => signWith([pair], data),
+    onUnknownPeer: () => {},
+  };
+  const rest = { ...LIMITS, secret: () => TEST_SECRET, clock: systemClock() };
+  const node = fixture(createAuthenticator({ ...rest, keys }));
+  const signedRequest = await claimBy(node, { configurationIndex: 5 });
+  const { status, headers } = await node.handler(
+    new Request(`http://node2${signedRequest.path}`, {
+      headers: signedRequestHeaders(signedRequest, NOTHING),
+    }),
+    HERE,
+  );
+  assertEquals([status, headers.get(REFUSAL_HEADER)], [410, "removed"]);
+  const proof = readProof(headers);
+  assertEquals(proof.mac, "");
+
+  // A member that has just come, of which node 2 has not heard: somebody between them has changed its index to 5.
+  const listed = { incarnation: 9, key: pair.publicKey };
+  const member = createAuthenticator({
+    ...rest,
+    keys: { ...keys, memberOf: () => listed },
+  });
+  const isBelieved = (asked: SignedRequest): boolean =>
+    member.verifyResponse(asked, {
+      nodeId: 2,
+      incarnation: 9,
+      bootId: "b",
+      content: removedContent(asked),
+    }, proof);
+  assertEquals(isBelieved(signedRequest), true);
+  assertEquals(isBelieved({ ...signedRequest, configurationIndex: 50 }), false);
+});
+
+Deno.test("createPeerHandler() serves a member while another address holds all the requests it may", async () => {
+  const node = fixture();
+  const stranger: Deno.ServeHandlerInfo = {
+    ...HERE,
+    remoteAddr: { transport: "tcp", hostname: "10.9.9.9", port: 1 },
+  };
+  const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
+    const init = { method: "POST", body: new ReadableStream() };
+    return node.handler(new Request("http://node2/", init), stranger);
+  });
+  const signedRequest = await claimBy(node);
+  const answer = await ask(
+    node,
+    signedRequest,
+    node.authenticator.signRequest(signedRequest),
+  );
+  await Promise.all(held);
+  assertEquals(answer, [200, null]);
+});
+
+for (
+  const [what, later] of [["removed", null], ["replaced", {
+    incarnation: 6,
+    key: "k",
+  }]] as const
+) {
+  Deno.test(`createPeerHandler() ends the open feed of a member that is ${what}`, async () => {
+    let listed: ListedMember | null = { incarnation: 5, key: "k" };
+    const cancelled = Promise.withResolvers<void>();
+    const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
+      pull: (controller) => controller.enqueue(new Uint8Array(1)),
+      cancel: () => cancelled.resolve(),
+    });
+    const node = fixture(undefined, {
+      keys: { memberOf: () => listed },
+      onDownload: () => Promise.resolve(feed),
+    });
+    const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];
+    const signedRequest = await claimBy(node, { method, path });
+    const headers = signedRequestHeaders(
+      signedRequest,
+      node.authenticator.signRequest(signedRequest),
+    );
+    const request = new Request(`http://node2${path}`, { method, headers });
+    const reader = (await node.handler(request, HERE)).body?.getReader();
+    assert(reader);
+    assertEquals((await reader.read()).done, false);
+    listed = later;
+    // The source also ends while nobody reads.
+    if (what === "replaced") await cancelled.promise;
+    await assertRejects(() => reader.read(), Error, "was removed");
+    await cancelled.promise;
+  });
+}

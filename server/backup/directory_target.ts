@@ -1,0 +1,239 @@
+import { open } from "node:fs/promises";
+import { constants } from "node:fs";
+import { basename, dirname, join, resolve } from "node:path";
+import {
+  createByteWriter,
+  currentUserAndGroup,
+  listNames,
+  messageOf,
+  nullIfMissing,
+  removeIfThere,
+  syncPath,
+  systemClock,
+  withTimeout,
+  writeAll,
+  writeBytes,
+} from "../../base/mod.ts";
+import type { ObjectStore } from "../../pg/archive/mod.ts";
+
+const TIMEOUT_MS = 60_000;
+/** Objects are written here, and linked to their keys when they are whole. */
+const DRAFTS = ".drafts";
+const DRAFT_LIFETIME_MS = 3_600_000;
+/** The most that a target may send for one object or listing. */
+export const MAX_TRANSFER_BYTES = 80 * 1024 * 1024;
+const SLOWEST_BYTES_PER_MS = 64;
+
+/**
+ * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
+ * folder. Whoever can write to the target could otherwise link it to the data directory, and have that deleted.
+ */
+async function inFolder<T>(
+  root: string,
+  folder: string,
+  run: (path: string) => Promise<T>,
+): Promise<T> {
+  const path = resolve(await Deno.realPath(root), folder);
+  const opened = await open(path, constants.O_RDONLY | constants.O_DIRECTORY)
+    .catch((error) => {
+      throw error.code === "ENOENT"
+        ? new Deno.errors.NotFound(error.message)
+        : error.code === "EACCES"
+        ? new Deno.errors.PermissionDenied(error.message)
+        : error;
+    });
+  try {
+    const held = Deno.build.os === "linux"
+      ? `/proc/self/fd/${opened.fd}`
+      : path;
+    if (await Deno.realPath(held) !== path) {
+      throw new Error(`${folder} is behind a symbolic link`);
+    }
+    return await run(`${held}/`);
+  } finally {
+    await opened.close();
+  }
+}
+
+/** Never makes the target itself: a missing one may be a file system that is not mounted. */
+async function makeFolder(root: string, folder: string): Promise<void> {
+  if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) {
+    return;
+  }
+  await makeFolder(root, dirname(folder));
+  await inFolder(root, dirname(folder), async (parent) => {
+    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch(
+      (error) => {
+        if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+      },
+    );
+    await syncPath(parent);
+  });
+}
+
+async function writeDraft(draft: string, bytes: Uint8Array): Promise<void> {
+  using file = await Deno.open(draft, {
+    write: true,
+    createNew: true,
+    mode: 0o600,
+  });
+  await writeAll(file, bytes);
+  await file.sync();
+}
+
+async function createFile(
+  root: string,
+  key: string,
+  bytes: Uint8Array,
+): Promise<"created" | "exists"> {
+  await makeFolder(root, DRAFTS);
+  await makeFolder(root, dirname(key));
+  return await inFolder(
+    root,
+    DRAFTS,
+    (drafts) =>
+      inFolder(root, dirname(key), async (folder) => {
+        const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
+        try {
+          await writeDraft(draft, bytes);
+          // Unlike a rename, a link never replaces a file.
+          const result = await Deno.link(draft, folder + basename(key)).then(
+            () => "created" as const,
+            (error) =>
+              error instanceof Deno.errors.AlreadyExists
+                ? "exists" as const
+                : Promise.reject(error),
+          );
+          await syncPath(folder);
+          return result;
+        } finally {
+          await removeIfThere(draft);
+        }
+      }),
+  );
+}
+
+/** Removes what nodes were writing when they died. */
+function removeOldDrafts(root: string): Promise<void> {
+  return inFolder(root, DRAFTS, async (drafts) => {
+    for (const name of await listNames(drafts)) {
+      if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) {
+        await removeIfThere(drafts + name);
+      }
+    }
+  });
+}
+
+async function readFile(path: string): Promise<Uint8Array<ArrayBuffer>> {
+  if (!(await Deno.lstat(path)).isFile) {
+    throw new Error(`${basename(path)} is no regular file`);
+  }
+  return await Deno.readFile(path);
+}
+
+function adviceFor(error: unknown): string {
+  const { user } = currentUserAndGroup();
+  if (error instanceof Deno.errors.PermissionDenied) {
+    return `let the user ${user} read and write it, with one user ID on all members`;
+  }
+  return error instanceof Deno.errors.NotFound
+    ? `mount it, or make it for the user ${user}`
+    : "check its file system";
+}
+
+/**
+ * Keeps objects as files. The file system must have hard links, as NFS does.
+ *
+ * @param root An existing directory.
+ * @param signal Ends the wait for all calls.
+ */
+export function createDirectoryStore(
+  root: string,
+  signal: AbortSignal,
+): ObjectStore {
+  // A call on a hung mount holds a thread, and the node's own files need the same threads.
+  let overdue = 0;
+  let cleaning: Promise<void> | null = null;
+  const call = async <T>(run: () => Promise<T>): Promise<T> => {
+    signal.throwIfAborted();
+    try {
+      if (overdue === 0) {
+        const work = run();
+        const result = await withTimeout(work, {
+          clock: systemClock(),
+          timeoutMs: TIMEOUT_MS,
+          signal,
+        });
+        if (result) return result.value;
+        overdue += 1;
+        work.catch(() => {}).finally(() => overdue -= 1);
+      }
+      throw new Error("it does not answer");
+    } catch (error) {
+      signal.throwIfAborted();
+      // The rest names a draft, and would make each failure look new.
+      const [why] = messageOf(error).split(" (os error");
+      throw new Error(
+        `The directory ${root} can't be used (${why}): ${adviceFor(error)}`,
+        { cause: error },
+      );
+    }
+  };
+  return {
+    create: (key, bytes) =>
+      call(async () => {
+        await (cleaning ??= removeOldDrafts(root).catch(() => {}));
+        return await createFile(root, key, bytes);
+      }),
+    read: (key) => call(() => nullIfMissing(readFile(join(root, key)))),
+    list: (folder) =>
+      call(async () => {
+        const entries = await nullIfMissing(
+          inFolder(root, folder, (path) => Array.fromAsync(Deno.readDir(path))),
+        ) ?? [];
+        return entries.filter(({ isFile }) => isFile).map(({ name }) => name)
+          .sort();
+      }),
+    remove: (key) =>
+      call(async () =>
+        void await nullIfMissing(
+          inFolder(
+            root,
+            dirname(key),
+            (folder) => removeIfThere(folder + basename(key)),
+          ),
+        )
+      ),
+  };
+}
+
+/** Returns how long the slowest supported link needs for so many bytes. */
+export function slowestTransferMs(sizeBytes: number): number {
+  return Math.ceil(sizeBytes / SLOWEST_BYTES_PER_MS);
+}
+
+/** Reads a stream to its end, or returns null if it is too long. Rejects when the signal aborts. */
+export async function readTransfer(
+  stream: ReadableStream<Uint8Array>,
+  signal: AbortSignal,
+  onProgress: () => void = () => {},
+): Promise<Uint8Array<ArrayBuffer> | null> {
+  const writer = createByteWriter(new Uint8Array());
+  const reader = stream.getReader();
+  const cancel = (): Promise<void> => reader.cancel().catch(() => {});
+  signal.addEventListener("abort", cancel);
+  try {
+    signal.throwIfAborted();
+    for (;;) {
+      const { done, value } = await reader.read();
+      signal.throwIfAborted();
+      if (done) return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
+      if (writer.at + value.length > MAX_TRANSFER_BYTES) return null;
+      writeBytes(writer, value);
+      onProgress();
+    }
+  } finally {
+    signal.removeEventListener("abort", cancel);
+    await cancel();
+  }
+}

@@ -1,0 +1,480 @@
+import { createHash, createHmac } from "node:crypto";
+import { type Clock, tlsErrorCodeOf, withDeadline } from "../../base/mod.ts";
+import {
+  MAX_TRANSFER_BYTES,
+  readTransfer,
+  slowestTransferMs,
+} from "./directory_target.ts";
+
+/** How long a server may send nothing, not counting the time for an upload. */
+const SILENCE_TIMEOUT_MS = 15_000;
+const REQUEST_TIMEOUT_MS = slowestTransferMs(MAX_TRANSFER_BYTES);
+const MAX_ERROR_BYTES = 16_384;
+/** Some servers refuse a wrong clock as they refuse missing rights. S3 allows this much. */
+const MAX_SKEW_MINUTES = 15;
+
+/** Where a bucket is, and how to get in. */
+export interface S3StoreOptions {
+  readonly bucket: string;
+  /** Empty, or like `a/b`. */
+  readonly prefix: string;
+  /** A URL; null for AWS. */
+  readonly endpoint: string | null;
+  readonly region: string;
+  /** Further trusted CAs, in PEM format. */
+  readonly caCerts: readonly string[];
+  /** Called for each request, so that renewed credentials count at once. */
+  readonly credentials: () => Promise<S3Credentials>;
+  /** Ends all calls. */
+  readonly signal: AbortSignal;
+}
+
+/** What the requests of one store share. */
+export interface S3Session extends S3StoreOptions {
+  readonly base: URL;
+  readonly client: Deno.HttpClient;
+  readonly clock: Clock;
+}
+
+/** A request to a bucket. */
+export interface S3Request {
+  readonly method: "GET" | "PUT" | "DELETE";
+  /** With the prefix; null for the bucket itself. */
+  readonly key: string | null;
+  readonly query?: Readonly<Record<string, string>>;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly body?: Uint8Array<ArrayBuffer>;
+}
+
+function urlOf(
+  { base, bucket }: S3Session,
+  { key, query = {} }: S3Request,
+): URL {
+  const url = new URL(base.origin);
+  const parts = [bucket, ...key?.split("/") ?? []].map(encodeForS3);
+  url.pathname = [base.pathname.replace(/\/+$/, ""), ...parts].join("/");
+  url.search = Object.entries(query).map(([name, value]) =>
+    `${name}=${encodeForS3(value)}`
+  ).sort().join("&");
+  return url;
+}
+
+async function fetchWhole(
+  { client, clock }: S3Session,
+  url: URL,
+  init: RequestInit & { readonly body: Uint8Array<ArrayBuffer> | null },
+  deadline: AbortSignal,
+): Promise<S3Response | S3Failure> {
+  const controller = new AbortController();
+  const { signal } = controller;
+  const abort = (): void => controller.abort();
+  deadline.addEventListener("abort", abort);
+  if (deadline.aborted) abort();
+  let timer = clock.after(
+    SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0),
+    abort,
+  );
+  const onProgress = (): void => {
+    timer.cancel();
+    timer = clock.after(SILENCE_TIMEOUT_MS, abort);
+  };
+  try {
+    const { status, headers, body: stream } = await fetch(url, {
+      ...init,
+      client,
+      signal,
+      redirect: "manual",
+    });
+    onProgress();
+    const body = stream
+      ? await readTransfer(stream, signal, onProgress)
+      : new Uint8Array();
+    return body ? { kind: "response", status, headers, body } : finalS3Failure(
+      "a response is too large",
+      "check that only pgraft writes under the prefix",
+    );
+  } catch (error) {
+    if (!signal.aborted) return explainS3FetchError(error);
+    return {
+      kind: "timeout",
+      why: "the server does not answer in time",
+      advice: "check the endpoint, the network and the server's load",
+    };
+  } finally {
+    timer.cancel();
+  }
+}
+
+/** Signs and sends a request once. Rejects only if the store has ended or the credentials can't be read. */
+export async function sendS3Request(
+  session: S3Session,
+  request: S3Request,
+): Promise<S3Response | S3Failure> {
+  const { clock, region, signal } = session;
+  const { method, body = null, headers = {} } = request;
+  signal.throwIfAborted();
+  const url = urlOf(session, request);
+  const credentials = await session.credentials();
+  if (
+    /[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))
+  ) {
+    return finalS3Failure(
+      "the access key or the session token has a space or a strange character",
+      "correct the credentials",
+    );
+  }
+  const signed = await signAwsRequest({
+    method,
+    url,
+    headers,
+    body,
+    region,
+    service: "s3",
+  }, credentials);
+  const init = {
+    method,
+    body,
+    headers: { ...signed, "accept-encoding": "identity" },
+  };
+  const result = await withDeadline(
+    clock,
+    REQUEST_TIMEOUT_MS,
+    signal,
+    (deadline) => fetchWhole(session, url, init, deadline),
+  );
+  signal.throwIfAborted();
+  return result;
+}
+
+/** A whole response. */
+export interface S3Response {
+  readonly kind: "response";
+  readonly status: number;
+  readonly headers: Headers;
+  readonly body: Uint8Array<ArrayBuffer>;
+}
+
+/** Why a request failed. Another try can help unless it is `final`. */
+export interface S3Failure {
+  readonly kind: "final" | "busy" | "broken" | "timeout";
+  readonly why: string;
+  readonly advice: string;
+}
+
+/** Describes a failure that another try would repeat. */
+export function finalS3Failure(why: string, advice: string): S3Failure {
+  return { kind: "final", why, advice };
+}
+
+/** The failure for a response that S3 would never give. */
+export const NOT_S3: S3Failure = finalS3Failure(
+  "the server does not answer as S3 does",
+  "check that the endpoint is that of the S3 API, without the bucket's name",
+);
+
+const ENTITIES: Readonly<Record<string, string>> = {
+  amp: "&",
+  lt: "<",
+  gt: ">",
+  quot: '"',
+  apos: "'",
+};
+
+/** Returns the texts of all XML elements that have this name and no children. */
+export function xmlTexts(xml: string, name: string): string[] {
+  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(
+    ([, text = ""]) =>
+      text.replace(
+        /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
+        (all, number, word) =>
+          number
+            ? String.fromCodePoint(Number(`0${number}`))
+            : ENTITIES[word] ?? all,
+      ),
+  );
+}
+
+/** Only single words of a server reach a message: its sentences may quote a token or a request ID. */
+function wordOrNull(text: string | null | undefined): string | null {
+  return text && /^[\w.-]{1,64}$/.test(text) ? text : null;
+}
+
+/** Returns a field of an error response, such as `Code`. */
+export function s3ErrorField(
+  { body }: S3Response,
+  name: string,
+): string | null {
+  const xml = new TextDecoder().decode(body.subarray(0, MAX_ERROR_BYTES));
+  return wordOrNull(xmlTexts(xml, name)[0]);
+}
+
+function describeSkew(minutes: number): string {
+  if (Number.isNaN(minutes)) return "far from";
+  const size = Math.abs(minutes);
+  const amount = size < 100
+    ? `${Math.max(1, Math.round(size / 5)) * 5} min`
+    : `${Math.round(size / 60)} h`;
+  return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
+}
+
+function explainCode(code: string | null): S3Failure | null {
+  switch (code) {
+    case "InvalidAccessKeyId":
+      return finalS3Failure(
+        "the access key is unknown",
+        "check aws_access_key_id and the endpoint",
+      );
+    case "SignatureDoesNotMatch":
+      return finalS3Failure(
+        "the secret does not match the access key",
+        "check aws_secret_access_key",
+      );
+    case "ExpiredToken":
+    case "InvalidToken":
+    case "InvalidTokenId":
+      return finalS3Failure(
+        "the session token is wrong or has expired",
+        "renew the credentials",
+      );
+    case "NoSuchBucket":
+    case "InvalidBucketName":
+      return finalS3Failure(
+        "it does not exist",
+        "create it, or correct its name",
+      );
+    case "AuthorizationHeaderMalformed":
+    case "InvalidRegion":
+    case "PermanentRedirect":
+      return finalS3Failure(
+        "the region is refused",
+        "set the region and the endpoint of the bucket",
+      );
+    case "NotImplemented":
+      return finalS3Failure(
+        "the server lacks If-None-Match or ListObjectsV2",
+        "upgrade it, or use another target",
+      );
+    default:
+      return null;
+  }
+}
+
+/** These come with status 400 when an upload was cut or damaged on its way. */
+const UPLOAD_CODES: readonly (string | null)[] = [
+  "RequestTimeout",
+  "IncompleteBody",
+  "XAmzContentSHA256Mismatch",
+];
+
+/** Explains an unwanted response to a request that was signed for `region` and needs the right `action`. */
+export function explainS3Response(
+  response: S3Response,
+  region: string,
+  action: string,
+): S3Failure {
+  const { status, headers } = response;
+  if (status < 300) return NOT_S3;
+  const code = s3ErrorField(response, "Code");
+  const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) /
+    60_000;
+  if (
+    code === "RequestTimeTooSkewed" ||
+    (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)
+  ) {
+    return finalS3Failure(
+      `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
+      "set both clocks with NTP",
+    );
+  }
+  const actual = wordOrNull(headers.get("x-amz-bucket-region")) ??
+    s3ErrorField(response, "Region") ?? region;
+  if (status <= 400 && actual !== region && !UPLOAD_CODES.includes(code)) {
+    return finalS3Failure(
+      `it is not in the region ${region}`,
+      `set the region to ${actual}`,
+    );
+  }
+  const known = explainCode(code);
+  if (known) return known;
+  const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
+  if (status < 400) {
+    return finalS3Failure(
+      "the server redirects",
+      "set the endpoint to the bucket's final address",
+    );
+  }
+  if (status === 401 || status === 403) {
+    return finalS3Failure(why, `give the access key the right ${action}`);
+  }
+  if (status === 507) return finalS3Failure(why, "make room on it");
+  if (
+    status >= 500 || [408, 409, 429].includes(status) ||
+    UPLOAD_CODES.includes(code)
+  ) {
+    return { kind: "busy", why, advice: "check its health and its load" };
+  }
+  return finalS3Failure(why, "check the endpoint and the bucket's settings");
+}
+
+/** Explains an error of `fetch`, whose own message names a key and a local port. */
+function explainS3FetchError(error: unknown): S3Failure {
+  switch (tlsErrorCodeOf(error)) {
+    case null:
+    case "closed":
+      return {
+        kind: "broken",
+        why: "the server is unreachable or drops the connection",
+        advice: "check the endpoint, DNS and the network",
+      };
+    case "not_tls":
+    case "unexpected_tls":
+      return finalS3Failure(
+        "the server speaks another protocol",
+        "check the endpoint's port, and its http or https",
+      );
+    case "expired":
+    case "not_yet_valid":
+      return finalS3Failure(
+        "the server's certificate is not valid now",
+        "renew it, or set this machine's clock",
+      );
+    case "wrong_name":
+      return finalS3Failure(
+        "the server's certificate is for another name",
+        "use that name in the endpoint",
+      );
+    case "ca_as_server":
+    case "wrong_purpose":
+      return finalS3Failure(
+        "the certificate is not made for a server",
+        "issue one with CA:FALSE and serverAuth",
+      );
+    case "client_certificate_required":
+    case "client_certificate_refused":
+      return finalS3Failure(
+        "the server wants a client certificate",
+        "use an endpoint that needs none",
+      );
+    case "unknown_issuer":
+    case "invalid_certificate":
+      return finalS3Failure(
+        "the server's certificate is not trusted",
+        "configure the certificate of its CA",
+      );
+  }
+}
+
+/** What a signature covers. */
+interface SignatureInput {
+  readonly method: string;
+  /** Its path and query are encoded by {@link encodeForS3}, and the query is sorted. */
+  readonly url: URL;
+  /** With names in lower case. */
+  readonly headers: Readonly<Record<string, string>>;
+  readonly body: Uint8Array<ArrayBuffer> | null;
+  readonly region: string;
+  readonly service: string;
+}
+
+/** Encodes one part of a path or query in the only way that signatures allow. */
+function encodeForS3(text: string): string {
+  return encodeURIComponent(text).replace(
+    /[!'()*]/g,
+    (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
+}
+
+function hmac(key: Uint8Array, text: string): Uint8Array {
+  return createHmac("sha256", key).update(text).digest();
+}
+
+/** Returns the headers of a request with AWS Signature Version 4. */
+export async function signAwsRequest(
+  { method, url, headers, body, region, service }: SignatureInput,
+  { accessKeyId, secretAccessKey, sessionToken }: S3Credentials,
+): Promise<Record<string, string>> {
+  // Unlike node:crypto, this hashes off the event loop.
+  const digest = await crypto.subtle.digest(
+    "SHA-256",
+    body ?? new Uint8Array(),
+  );
+  const bodyHash = new Uint8Array(digest).toHex();
+  const time = new Date(Date.now()).toISOString().replace(/[-:]|\.\d+/g, "");
+  const sent = {
+    ...headers,
+    "x-amz-content-sha256": bodyHash,
+    "x-amz-date": time,
+    ...(sessionToken ? { "x-amz-security-token": sessionToken } : {}),
+  };
+  const signed: Record<string, string> = { ...sent, host: url.host };
+  const names = Object.keys(signed).sort();
+  const requestHash = createHash("sha256").update([
+    method,
+    url.pathname,
+    url.search.slice(1),
+    names.map((name) => `${name}:${signed[name]}\n`).join(""),
+    names.join(";"),
+    bodyHash,
+  ].join("\n")).digest("hex");
+  const scope = [time.slice(0, 8), region, service, "aws4_request"];
+  const signature = hmac(
+    scope.reduce(hmac, new TextEncoder().encode(`AWS4${secretAccessKey}`)),
+    ["AWS4-HMAC-SHA256", time, scope.join("/"), requestHash].join("\n"),
+  );
+  const authorization = [
+    `AWS4-HMAC-SHA256 Credential=${accessKeyId}/${scope.join("/")}`,
+    `SignedHeaders=${names.join(";")}`,
+    `Signature=${signature.toHex()}`,
+  ].join(", ");
+  return { ...sent, authorization };
+}
+
+/** What signs requests to S3. */
+export interface S3Credentials {
+  readonly accessKeyId: string;
+  readonly secretAccessKey: string;
+  /** Only temporary credentials have one. */
+  readonly sessionToken: string | null;
+}
+
+function parseProfiles(text: string): Map<string, Map<string, string>> {
+  const profiles = new Map<string, Map<string, string>>();
+  let profile = "default";
+  for (const line of text.split("\n").map((line) => line.trim())) {
+    profile = /^\[(.*?)\]/.exec(line)?.[1]?.trim() ?? profile;
+    const [, name, , value] = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i.exec(line) ??
+      [];
+    if (!name || !value) continue;
+    const values = profiles.get(profile) ?? new Map<string, string>();
+    profiles.set(profile, values.set(name.toLowerCase(), value));
+  }
+  return profiles;
+}
+
+/**
+ * Parses a file like `~/.aws/credentials`. It takes the only profile, or else `[default]`, whose heading is optional.
+ *
+ * @param text The content of the file.
+ * @throws {Error} When a key is missing or the profile is ambiguous. The message quotes nothing of the file.
+ */
+export function parseS3Credentials(text: string): S3Credentials {
+  const profiles = parseProfiles(text);
+  if (profiles.size > 1 && !profiles.has("default")) {
+    throw new Error(
+      "The S3 credentials have several profiles: name one of them [default]",
+    );
+  }
+  const values = profiles.get("default") ?? [...profiles.values()][0];
+  const required = (name: string): string => {
+    const value = values?.get(name);
+    if (value !== undefined) return value;
+    throw new Error(
+      `The S3 credentials are incomplete: add a line "${name} = ..."`,
+    );
+  };
+  return {
+    accessKeyId: required("aws_access_key_id"),
+    secretAccessKey: required("aws_secret_access_key"),
+    sessionToken: values?.get("aws_session_token") ?? null,
+  };
+}

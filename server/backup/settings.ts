@@ -1,0 +1,166 @@
+import { parsedValue } from "../../base/mod.ts";
+import {
+  BOOLEAN_TYPE,
+  byteSizeType,
+  defineSetting,
+  durationType,
+  integerType,
+  NAME_TYPE,
+  optionalType,
+  PATH_TYPE,
+  type SettingType,
+} from "../platform/config/value_types.ts";
+
+const MB = 1024 ** 2;
+const TB = 1024 ** 4;
+const PERIOD_TYPE = durationType({ min: 0, max: 3650 * 86_400_000 }, "d");
+
+const TARGET_TYPE: SettingType<string> = {
+  placeholder: "TARGET",
+  allowed: "an absolute path, s3://BUCKET/PREFIX or exec:/PROGRAM",
+  parse: (given) => {
+    const text = given.replace(/(?<=.)\/+$/, "");
+    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) ||
+      PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
+    return parsedValue(isValid ? text : null);
+  },
+  format: String,
+};
+
+const ENDPOINT_TYPE: SettingType<string> = {
+  placeholder: "URL",
+  allowed: "https://HOST or http://HOST, with an optional port",
+  parse: (text) =>
+    parsedValue(
+      /^https?:\/\/[^/@?#]+\/?$/.test(text) ? URL.parse(text)?.origin : null,
+    ),
+  format: String,
+};
+
+const TIME_OF_DAY_TYPE: SettingType<number> = {
+  placeholder: "HH:MM",
+  allowed: "a time of day such as 02:00",
+  parse: (text) =>
+    parsedValue(
+      /^([01]\d|2[0-3]):[0-5]\d$/.test(text)
+        ? Date.parse(`1970-01-01T${text}Z`)
+        : null,
+    ),
+  format: (ms) => new Date(ms).toISOString().slice(11, 16),
+};
+
+/** `[backup]`: the archive of WAL and base backups. */
+export const BACKUP_SETTINGS = {
+  target: defineSetting({
+    key: "target",
+    type: optionalType(TARGET_TYPE, "no backups"),
+    default: "",
+    help: "Where backups go; the same on all data members",
+  }),
+  encrypt: defineSetting({
+    key: "encrypt",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether backups are encrypted; without a copy of the key they then can't be restored",
+  }),
+  keyFile: defineSetting({
+    key: "key_file",
+    type: optionalType(PATH_TYPE, "the key that pgraft makes"),
+    default: "",
+    leadsToSecret: true,
+    help:
+      "A file with backup keys: for a restore, or to encrypt with a key of your own",
+  }),
+  compress: defineSetting({
+    key: "compress",
+    type: BOOLEAN_TYPE,
+    default: "true",
+    help: "Whether backups and WAL are compressed with zstd",
+  }),
+  intervalMs: defineSetting({
+    key: "interval",
+    type: PERIOD_TYPE,
+    default: "1d",
+    help: "How often a base backup is made; 0 is only on request",
+  }),
+  startTimeMs: defineSetting({
+    key: "start_time",
+    type: TIME_OF_DAY_TYPE,
+    default: "02:00",
+    help: "When scheduled backups and tests start, in UTC",
+  }),
+  fullIntervalMs: defineSetting({
+    key: "full_interval",
+    type: PERIOD_TYPE,
+    default: "7d",
+    help:
+      "How often a scheduled backup is full instead of incremental; 0 is never",
+  }),
+  testIntervalMs: defineSetting({
+    key: "test_interval",
+    type: PERIOD_TYPE,
+    default: "7d",
+    help: "How often a test restore is made; 0 is only on request",
+  }),
+  keepForMs: defineSetting({
+    key: "keep_for",
+    type: PERIOD_TYPE,
+    default: "14d",
+    help: "How far back every second stays restorable",
+  }),
+  keepFull: defineSetting({
+    key: "keep_full",
+    type: integerType({ min: 1, max: 1000 }),
+    default: "2",
+    help: "How many full backups stay, whatever their age",
+  }),
+  maxRate: defineSetting({
+    key: "max_rate",
+    type: byteSizeType({ min: 0, max: TB }),
+    default: "0",
+    help: "How much a base backup may read per second; 0 is no limit",
+  }),
+  maxBacklogBytes: defineSetting({
+    key: "max_backlog",
+    type: byteSizeType({ min: 64 * MB, max: TB }),
+    default: "4GB",
+    help:
+      "How much unarchived WAL a member keeps before the oldest is given up",
+  }),
+  useForClones: defineSetting({
+    key: "use_for_clones",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether this node takes its copy from a recent backup, to spare the primary",
+  }),
+  s3Endpoint: defineSetting({
+    key: "s3_endpoint",
+    type: optionalType(ENDPOINT_TYPE, "AWS"),
+    default: "",
+    help: "The address of the S3 service",
+  }),
+  s3Region: defineSetting({
+    key: "s3_region",
+    type: NAME_TYPE,
+    default: "us-east-1",
+    help: "The bucket's region",
+  }),
+  s3CredentialsFile: defineSetting({
+    key: "s3_credentials_file",
+    type: optionalType(
+      PATH_TYPE,
+      "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    ),
+    default: "",
+    leadsToSecret: true,
+    help: "A file with the lines aws_access_key_id and aws_secret_access_key",
+  }),
+  s3CaFile: defineSetting({
+    key: "s3_ca_file",
+    type: optionalType(PATH_TYPE, "the usual ones"),
+    default: "",
+    help: "Further certificate authorities of the S3 service, PEM",
+  }),
+};

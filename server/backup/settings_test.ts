@@ -1,0 +1,35 @@
+import { assertEquals } from "@std/assert";
+import { BACKUP_SETTINGS } from "./settings.ts";
+
+Deno.test("the settings of [backup] have one form, and refuse what can't work", () => {
+  const cases: [keyof typeof BACKUP_SETTINGS, string, unknown][] = [
+    ["target", "", null],
+    ["target", "/", "/"],
+    ["target", "/mnt/b/", "/mnt/b"],
+    ["target", "/mnt/b//", "/mnt/b"],
+    ["target", "s3://b", "s3://b"],
+    ["target", "s3://b.c/d/e-f/", "s3://b.c/d/e-f"],
+    ["target", "exec:/bin/put", "exec:/bin/put"],
+    ["target", "exec:put", "refused"],
+    ["target", "exec:/", "refused"],
+    ["target", "backups", "refused"],
+    ["target", "s3://", "refused"],
+    ["target", "s3://b/../c", "refused"],
+    ["target", "s3://key:secret@b", "refused"],
+    ["s3Endpoint", "http://[::1]:9000/", "http://[::1]:9000"],
+    ["s3Endpoint", "https://s3.example/bucket", "refused"],
+    ["s3Endpoint", "https://key:secret@s3.example", "refused"],
+    ["s3Endpoint", "https://s3.example:99999", "refused"],
+    ["startTimeMs", "00:00", 0],
+    ["startTimeMs", "23:59", 86_340_000],
+    ["startTimeMs", "24:00", "refused"],
+    ["intervalMs", "0", 0],
+    ["keepForMs", "2", 172_800_000],
+    ["keepFull", "0", "refused"],
+    ["maxBacklogBytes", "63MB", "refused"],
+  ];
+  for (const [name, text, want] of cases) {
+    const parsed = BACKUP_SETTINGS[name].type.parse(text);
+    assertEquals(parsed.ok ? parsed.value : "refused", want, text);
+  }
+});

@@ -1,0 +1,307 @@
+import * as v from "valibot";
+import { formatHostPort, parseHostPort } from "../../base/mod.ts";
+import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
+import { assessPrimary } from "../../pg/policy/mod.ts";
+import {
+  type NodeContext,
+  raftStatus,
+  requireHaForChange,
+  requireMember,
+} from "../context.ts";
+import { setSynchronousMode } from "../ha/cluster_config.ts";
+import { setMaintenance } from "../ha/member_tasks.ts";
+import {
+  failOver,
+  type PrimaryChangeResult,
+  switchOver,
+} from "../ha/operator_requests.ts";
+import { requireMajority } from "../ha/routes.ts";
+import { unixSeconds } from "../ha/status.ts";
+import { identityOfNewcomer, removeMember } from "../members/routes.ts";
+import {
+  EMPTY_BODY,
+  jsonBody,
+  MEMBER_ID_FIELD,
+} from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { Route, RouteCall } from "../platform/http/route.ts";
+import type { JsonOf } from "../platform/http/schemas.ts";
+import { reloadConfigFile } from "../platform/observe/routes.ts";
+import {
+  defineRamdRoute,
+  ramdMaintenanceOf,
+  ramdSyncOf,
+  requireRamdNode,
+} from "./ramd_status.ts";
+import {
+  RAMD_FAILOVER_RESPONSE,
+  RAMD_MAINTENANCE_RESPONSE,
+  RAMD_MEMBERSHIP_RESPONSE,
+  RAMD_RELOAD_RESPONSE,
+  RAMD_SWITCHOVER_RESPONSE,
+  RAMD_SYNC_RESPONSE,
+} from "./schemas.ts";
+
+const SYNC_BODY = v.strictObject({
+  mode: v.picklist(["off", "local", "remote_write", "on"]),
+  num_sync_standbys: v.optional(v.number()),
+});
+const ADD_BODY = v.strictObject({
+  node_id: MEMBER_ID_FIELD,
+  hostname: v.optional(v.string()),
+  address: v.string(),
+  port: v.number(),
+});
+
+/** ramd's routes that change something. */
+export function ramdChangeRoutes(context: NodeContext): Route[] {
+  return [
+    ...primaryRoutes(context),
+    ...settingRoutes(context),
+    ...memberRoutes(context),
+  ];
+}
+
+function primaryRoutes(context: NodeContext): Route[] {
+  return [
+    defineRamdRoute({
+      path: "promote/:id",
+      access: "operate",
+      summary: "switch over to a member",
+      body: EMPTY_BODY,
+      response: RAMD_SWITCHOVER_RESPONSE,
+      run: async ({ id }, call) => {
+        requireRamdNode(context, id);
+        return switched(
+          await switchOver(requireHaForChange(context, call), id),
+        );
+      },
+    }),
+    defineRamdRoute({
+      path: "demote/:id",
+      access: "operate",
+      summary: "switch over from a member",
+      body: EMPTY_BODY,
+      response: RAMD_SWITCHOVER_RESPONSE,
+      run: async ({ id }, call) => {
+        requireRamdNode(context, id);
+        const ha = requireHaForChange(context, call);
+        const result = await switchOver(ha, null, id);
+        if (result.primary !== id) return switched(result);
+        throw new Problem(
+          "conflict",
+          `Node ${id} is the primary again; see /v1/failover/history`,
+        );
+      },
+    }),
+    defineRamdRoute({
+      path: "failover",
+      access: "administer",
+      summary: "fail over if the primary is lost or a target is named",
+      body: jsonBody(
+        v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) }),
+      ),
+      response: RAMD_FAILOVER_RESPONSE,
+      run: ({ body }, call) =>
+        failOverIfNeeded(context, body.target_node ?? null, call),
+    }),
+  ];
+}
+
+function settingRoutes(context: NodeContext): Route[] {
+  return [
+    defineRamdRoute({
+      path: "maintenance/:id",
+      access: "operate",
+      summary: "start or end maintenance of a member",
+      body: jsonBody(v.strictObject({ enabled: v.boolean() })),
+      response: RAMD_MAINTENANCE_RESPONSE,
+      run: async ({ id, body }, call) => {
+        await setMaintenance(
+          requireHaForChange(context, call),
+          id,
+          body.enabled,
+        );
+        return ramdMaintenanceOf(context, id);
+      },
+    }),
+    defineRamdRoute({
+      path: "replication/sync",
+      access: "administer",
+      summary: "turn synchronous replication on or off",
+      body: jsonBody(SYNC_BODY),
+      response: RAMD_SYNC_RESPONSE,
+      run: ({ body }, call) => setSync(context, body, call),
+    }),
+    defineRamdRoute({
+      path: "config/reload",
+      access: "operate",
+      summary: "read this node's file again",
+      body: EMPTY_BODY,
+      response: RAMD_RELOAD_RESPONSE,
+      run: () => reload(context),
+    }),
+  ];
+}
+
+function memberRoutes(context: NodeContext): Route[] {
+  return [
+    defineRamdRoute({
+      path: "cluster/add-node",
+      access: "administer",
+      summary: "add a running node by the address of its peer port",
+      body: jsonBody(ADD_BODY),
+      response: RAMD_MEMBERSHIP_RESPONSE,
+      run: ({ body }, call) => add(context, body, call),
+    }),
+    defineRamdRoute({
+      path: "cluster/remove-node",
+      access: "administer",
+      summary: "remove a member",
+      body: jsonBody(v.strictObject({ node_id: MEMBER_ID_FIELD })),
+      response: RAMD_MEMBERSHIP_RESPONSE,
+      run: async ({ body: { node_id: id } }, { end }) => {
+        requireMember(context);
+        const { name } = requireRamdNode(context, id);
+        await removeMember(context, id, {
+          force: false,
+          keepsSecret: false,
+          end,
+        });
+        return { success: true, message: `${name} was removed`, node_id: id };
+      },
+    }),
+    {
+      method: "POST",
+      path: "/api/v1/bootstrap/primary",
+      access: "administer",
+      summary:
+        "ramd: refused, because a cluster creates its database by itself",
+      answers: {
+        409: {
+          summary: "A problem that says whether the database exists",
+          schema: {},
+        },
+      },
+      handle: () => {
+        throw new Problem(
+          "conflict",
+          context.machine.cluster().systemId === null
+            ? "The cluster creates its database by itself; /v1/explain says what it waits for"
+            : "The cluster has a database already; nothing was changed",
+        );
+      },
+    },
+  ];
+}
+
+function switched(
+  { primary, record }: PrimaryChangeResult,
+): JsonOf<typeof RAMD_SWITCHOVER_RESPONSE> {
+  return {
+    status: "success",
+    message: `Node ${primary} is the primary`,
+    promoted_node_id: primary,
+    ...record && { demoted_node_id: record.from },
+  };
+}
+
+async function failOverIfNeeded(
+  context: NodeContext,
+  target: number | null,
+  call: RouteCall,
+): Promise<JsonOf<typeof RAMD_FAILOVER_RESPONSE>> {
+  const ha = requireHaForChange(context, call);
+  requireMajority(context);
+  await ha.confirm();
+  const current = currentPrimary(ha.state())?.id;
+  if (
+    current !== undefined && (target ?? current) === current &&
+    assessPrimary(ha.state(), ha.policyLoop.evaluate().input).kind !== "lost"
+  ) {
+    return {
+      status: "no_action",
+      message: `Node ${current} stays the primary`,
+    };
+  }
+  const { primary } = await failOver(ha, { target, allowDataLoss: false });
+  return {
+    status: "success",
+    message: `Node ${primary} is the primary`,
+    new_primary_id: primary,
+    failover_time: unixSeconds(),
+  };
+}
+
+async function setSync(
+  context: NodeContext,
+  { mode, num_sync_standbys: count }: v.InferOutput<typeof SYNC_BODY>,
+  call: RouteCall,
+): Promise<JsonOf<typeof RAMD_SYNC_RESPONSE>> {
+  const ha = requireHaForChange(context, call);
+  await ha.confirm();
+  const state = ha.state();
+  const isOff = mode === "off" || mode === "local";
+  const on = state.mode === "off" ? "quorum" : state.mode;
+  const required = requiredStandbyCount({ ...state, mode: on });
+  if (!isOff && count !== undefined && count !== required) {
+    throw new Problem(
+      "bad_request",
+      `num_sync_standbys: the number of members makes it ${required}; leave it out`,
+    );
+  }
+  await setSynchronousMode(ha, isOff ? "off" : on, {
+    author: call.identity.caller,
+    comment: "",
+  });
+  return ramdSyncOf(context);
+}
+
+async function reload(
+  context: NodeContext,
+): Promise<JsonOf<typeof RAMD_RELOAD_RESPONSE>> {
+  const { changed, applied } = await reloadConfigFile(context);
+  const status = applied.length < changed.length ? "partial" : "success";
+  return {
+    status: changed.length === 0 ? "no_changes" : status,
+    reload_time: unixSeconds(),
+    changes_detected: changed.length,
+    changes_applied: applied.length,
+  };
+}
+
+async function add(
+  context: NodeContext,
+  { node_id: id, address: host, port }: v.InferOutput<typeof ADD_BODY>,
+  { end }: RouteCall,
+): Promise<JsonOf<typeof RAMD_MEMBERSHIP_RESPONSE>> {
+  const address = formatHostPort({ host, port });
+  if (parseHostPort(address) === null) {
+    throw new Problem(
+      "bad_request",
+      "address, port: expected a host and a port",
+    );
+  }
+  requireMember(context);
+  const same = raftStatus(context).members.find((one) =>
+    one.id === id || one.address === address
+  );
+  if (same) {
+    throw new Problem(
+      "conflict",
+      `Node ${same.id} at ${same.address} is a member already`,
+    );
+  }
+  const identity = {
+    id,
+    address,
+    ...await identityOfNewcomer(context, id, address),
+  };
+  await context.order({
+    kind: "add",
+    ...identity,
+    role: "voter",
+    expectedIndex: null,
+  }, end);
+  return { success: true, message: `Node ${id} was added`, node_id: id };
+}

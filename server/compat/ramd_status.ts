@@ -1,0 +1,556 @@
+import type * as v from "valibot";
+import { parseHostPort } from "../../base/mod.ts";
+import {
+  copyOfName,
+  type HistoryRecord,
+  newestRule,
+  requiredStandbyCount,
+} from "../../pg/cluster/mod.ts";
+import { type NodeContext, raftStatus, requireHa } from "../context.ts";
+import {
+  clusterToJson,
+  liveReportOf,
+  openPrimaryOf,
+  unixSeconds,
+} from "../ha/status.ts";
+import { unhealthyReason } from "../health/routes.ts";
+import type { ServerFacts } from "../health/server_facts.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  MEMBER_ID_PARAMETER,
+  optionalIntegerParameter,
+  respondWith,
+  type RouteBody,
+  type RouteParameter,
+} from "../platform/http/define_route.ts";
+import { Problem, type Right } from "../platform/http/problem.ts";
+import type { Route, RouteCall } from "../platform/http/route.ts";
+import type { JsonOf } from "../platform/http/schemas.ts";
+import {
+  type AuditEntry,
+  MAX_AUDIT_ENTRIES,
+} from "../platform/observe/audit.ts";
+import {
+  type MetricSample,
+  renderForeignMetrics,
+  type SeriesSample,
+} from "../platform/observe/metrics.ts";
+import { type MetricRow, metricsOfRows } from "./patroni_format.ts";
+import {
+  RAMD_AUDIT_RESPONSE,
+  RAMD_CLUSTER_HEALTH_RESPONSE,
+  RAMD_CLUSTER_RESPONSE,
+  RAMD_HEALTH_RESPONSE,
+  RAMD_MAINTENANCE_RESPONSE,
+  RAMD_NODE_RESPONSE,
+  RAMD_NODES_RESPONSE,
+  RAMD_SECURITY_RESPONSE,
+  RAMD_SYNC_RESPONSE,
+} from "./schemas.ts";
+
+const DEFAULT_AUDIT_ENTRIES = 100;
+const REQUESTS = "pgraft_http_requests_total";
+
+/** A member in ramd's format. */
+type RamdNodeJson = JsonOf<typeof RAMD_NODE_RESPONSE>["data"];
+/** The cluster in ramd's format. */
+type RamdClusterJson = JsonOf<typeof RAMD_CLUSTER_RESPONSE>;
+
+/** ramd's routes that change nothing. */
+export function ramdStatusRoutes(context: NodeContext): Route[] {
+  return [
+    defineRamdRoute({
+      path: "cluster/status",
+      access: "read",
+      summary: "the cluster",
+      response: RAMD_CLUSTER_RESPONSE,
+      run: () => ramdClusterOf(context),
+    }),
+    defineRamdRoute({
+      path: "cluster/health",
+      access: "read",
+      summary: "the cluster's health",
+      response: RAMD_CLUSTER_HEALTH_RESPONSE,
+      run: () => {
+        const cluster = ramdClusterOf(context);
+        return success({
+          cluster_status: cluster.status,
+          healthy_nodes: cluster.healthy_nodes,
+          total_nodes: cluster.node_count,
+          primary_node_id: cluster.primary_node_id,
+        });
+      },
+    }),
+    defineRamdRoute({
+      path: "nodes",
+      access: "read",
+      summary: "the members",
+      response: RAMD_NODES_RESPONSE,
+      run: () => {
+        const nodes = ramdNodesOf(context);
+        return success({ nodes, total_count: nodes.length });
+      },
+    }),
+    defineRamdRoute({
+      path: "nodes/:id",
+      access: "read",
+      summary: "one member",
+      response: RAMD_NODE_RESPONSE,
+      run: ({ id }) => success(requireRamdNode(context, id)),
+    }),
+    defineRamdRoute({
+      path: "maintenance/:id",
+      access: "read",
+      summary: "whether a member is in maintenance",
+      response: RAMD_MAINTENANCE_RESPONSE,
+      run: ({ id }) => ramdMaintenanceOf(context, id),
+    }),
+    defineRamdRoute({
+      path: "replication/sync",
+      access: "read",
+      summary: "synchronous replication",
+      response: RAMD_SYNC_RESPONSE,
+      run: () => ramdSyncOf(context),
+    }),
+    ...localRoutes(context),
+  ];
+}
+
+function localRoutes(context: NodeContext): Route[] {
+  return [
+    {
+      method: "GET",
+      path: "/api/v1/health",
+      access: "open",
+      summary: "ramd: whether this node is healthy",
+      answers: jsonAnswers(RAMD_HEALTH_RESPONSE, [200, 503]),
+      handle: () => {
+        const error = unhealthyReason(context);
+        return error === null
+          ? respondWith(RAMD_HEALTH_RESPONSE, { status: "healthy" })
+          : respondWith(
+            RAMD_HEALTH_RESPONSE,
+            { status: "unhealthy", error },
+            503,
+          );
+      },
+    },
+    defineRamdRoute({
+      path: "security/status",
+      access: "read",
+      summary: "how this node's API is protected",
+      response: RAMD_SECURITY_RESPONSE,
+      run: () => {
+        const { trustsLoopback, isAudited, connections } = context.protection();
+        return {
+          auth_enabled: !trustsLoopback,
+          ssl_enabled: context.schemes.api === "https",
+          audit_enabled: isAudited,
+          active_connections: connections,
+        };
+      },
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/api/v1/security/audit",
+      access: "administer",
+      summary: "ramd: the end of this node's audit log",
+      query: {
+        limit: optionalIntegerParameter(
+          DEFAULT_AUDIT_ENTRIES,
+          "How many calls",
+          { min: 1, max: MAX_AUDIT_ENTRIES },
+        ),
+      },
+      answers: jsonAnswers(RAMD_AUDIT_RESPONSE),
+      handle: ({ query: { limit } }) =>
+        respondWith(
+          RAMD_AUDIT_RESPONSE,
+          context.auditEntries().slice(-limit).reverse().map(auditEntryToJson),
+        ),
+    }),
+  ];
+}
+
+function success<T>(data: T): { status: "success"; data: T } {
+  return { status: "success", data };
+}
+
+function auditEntryToJson(
+  entry: AuditEntry,
+): JsonOf<typeof RAMD_AUDIT_RESPONSE>[number] {
+  const [action = "", resource = ""] = entry.call.split(" ");
+  return {
+    timestamp: unixSeconds(entry.atMs),
+    client_ip: entry.from,
+    user: entry.caller,
+    action,
+    resource,
+    result: entry.outcome,
+    details: entry.summary,
+  };
+}
+
+/** Describes all members. */
+function ramdNodesOf(context: NodeContext): RamdNodeJson[] {
+  const primary = openPrimaryOf(context);
+  return clusterToJson(context).members.map((member) => {
+    const { id, name, kind, state } = member;
+    const role = kind === "witness"
+      ? kind
+      : id === primary
+      ? "primary"
+      : "standby";
+    const isHealthy =
+      state === (role === "standby" ? "streaming" : "running") &&
+      liveReportOf(context, id)?.loginsRefused === undefined;
+    const isDown = state === "stopped" || state === "failed";
+    return {
+      node_id: id,
+      name,
+      hostname: member.host ?? parseHostPort(member.raft_address)?.host ?? "",
+      postgresql_port: member.port ?? 0,
+      role,
+      state: isHealthy ? "healthy" : isDown ? "failed" : "unknown",
+      is_healthy: isHealthy,
+      is_primary: id === primary,
+    };
+  });
+}
+
+/** Describes a member, or throws. */
+export function requireRamdNode(
+  context: NodeContext,
+  id: number,
+): RamdNodeJson {
+  const node = ramdNodesOf(context).find((one) => one.node_id === id);
+  if (node) return node;
+  throw new Problem("not_found", "Node not found");
+}
+
+/** Describes the cluster. */
+function ramdClusterOf(context: NodeContext): RamdClusterJson {
+  const { leaderId } = raftStatus(context);
+  const nodes = ramdNodesOf(context);
+  const healthy = nodes.filter((one) => one.is_healthy).length;
+  const primary = openPrimaryOf(context);
+  const { kind } = context.machine.cluster().phase;
+  const isChanging = kind === "sealing" || kind === "granted";
+  const isLost = kind === "open" && primary === null;
+  return {
+    cluster_name: context.clusterName,
+    status: primary !== null && healthy === nodes.length
+      ? "operational"
+      : "degraded",
+    primary_node_id: primary ?? -1,
+    node_count: nodes.length,
+    healthy_nodes: healthy,
+    has_quorum: leaderId !== 0,
+    is_leader: leaderId === context.id,
+    data_source: "pgraft",
+    timestamp: unixSeconds(),
+    failover_state: isChanging ? "promoting" : isLost ? "detecting" : "normal",
+  };
+}
+
+/** Says whether a member is in maintenance. */
+export function ramdMaintenanceOf(
+  context: NodeContext,
+  id: number,
+): JsonOf<typeof RAMD_MAINTENANCE_RESPONSE> {
+  const { name } = requireRamdNode(context, id);
+  const isOn = context.machine.cluster().members.get(id)?.maintenance ?? false;
+  return success({
+    maintenance_mode: isOn,
+    message: `${name} is ${isOn ? "in" : "not in"} maintenance`,
+  });
+}
+
+/** Describes synchronous replication. */
+export function ramdSyncOf(
+  context: NodeContext,
+): JsonOf<typeof RAMD_SYNC_RESPONSE> {
+  const state = requireHa(context).state();
+  const rule = newestRule(state);
+  const standbys = rule?.required ? rule.standbys : [];
+  const streaming =
+    standbys.filter(({ id }) =>
+      liveReportOf(context, id)?.state === "streaming"
+    ).length;
+  const required = requiredStandbyCount(state);
+  return success({
+    mode: state.mode === "off" ? "off" : "on",
+    num_sync_standbys_configured: required,
+    num_sync_standbys_connected: streaming,
+    all_sync_standbys_healthy: streaming >= Math.max(required, standbys.length),
+    last_status_update: unixSeconds(),
+  });
+}
+
+/** The changes of primary up to an epoch. The history forgets old ones, and a counter must not. */
+interface Changes {
+  epoch: number;
+  all: number;
+  planned: number;
+}
+
+interface Source {
+  readonly context: NodeContext;
+  readonly cluster: RamdClusterJson;
+  readonly nodes: readonly RamdNodeJson[];
+  readonly facts: ServerFacts | null;
+  /** pgraft's own metrics. */
+  readonly samples: readonly SeriesSample[];
+  readonly changes: Changes;
+  /** The replay lag of the members that stream from this node. */
+  readonly lagsMs: ReadonlyMap<number, number>;
+  readonly cpuPercent: number;
+}
+
+const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
+  ["cluster_nodes_total", "Members", (s) => s.cluster.node_count],
+  ["cluster_nodes_healthy", "Healthy members", (s) => s.cluster.healthy_nodes],
+  [
+    "cluster_has_quorum",
+    "Whether a Raft leader is known",
+    (s) => s.cluster.has_quorum,
+  ],
+  [
+    "cluster_is_leader",
+    "Whether this node leads Raft",
+    (s) => s.cluster.is_leader,
+  ],
+  [
+    "cluster_primary_node_id",
+    "The open primary; -1 for none",
+    (s) => s.cluster.primary_node_id,
+  ],
+  ["node_healthy", "Whether this node serves in its role", ownHealth],
+  ["node_health_score", "The same as ramd_node_healthy", ownHealth],
+  [
+    "node_wal_lsn",
+    "The end of this node's WAL",
+    (s) =>
+      ofNode(
+        s,
+        s.context.id,
+        liveReportOf(s.context, s.context.id)?.position?.lsn,
+      ),
+  ],
+  [
+    "node_replication_lag_ms",
+    "The replay lag of each member that streams from this node",
+    (s) => [...s.lagsMs].flatMap(([id, ms]) => ofNode(s, id, ms)),
+  ],
+  [
+    "replication_lag_max_ms",
+    "The largest of those lags",
+    ({ lagsMs }) => lagsMs.size > 0 ? Math.max(...lagsMs.values()) : null,
+  ],
+  [
+    "replication_lag_avg_ms",
+    "The mean of those lags",
+    ({ lagsMs }) =>
+      lagsMs.size > 0
+        ? lagsMs.values().reduce((a, b) => a + b) / lagsMs.size
+        : null,
+  ],
+  [
+    "replication_connections_total",
+    "Walsenders",
+    (s) => s.facts?.senders.length,
+  ],
+  [
+    "replication_connections_active",
+    "Walsenders that stream",
+    (s) => s.facts?.senders.filter(({ state }) => state === "streaming").length,
+  ],
+  [
+    "postgresql_connected",
+    "Whether PostgreSQL serves and answers",
+    (s) => s.context.kind === "witness" ? null : s.facts !== null,
+  ],
+  [
+    "raft_leader",
+    "The Raft leader; -1 for none",
+    (s) => s.context.raft.leadership().leaderId || -1,
+  ],
+  [
+    "raft_healthy",
+    "Whether a Raft leader is known",
+    (s) => s.cluster.has_quorum,
+  ],
+  ["raft_nodes", "Members", (s) => s.cluster.node_count],
+  ["daemon_uptime_seconds", "The time since the start", uptimeSeconds],
+  ["uptime_seconds", "The time since the start", uptimeSeconds],
+  [
+    "cpu_usage_percent",
+    "Use of one core since the last scrape",
+    (s) => s.cpuPercent,
+  ],
+  ["http_request_duration_seconds", "The mean of all requests", meanSeconds],
+  [
+    "http_request_duration_ms",
+    "The mean of all requests",
+    (s) => meanSeconds(s) * 1000,
+  ],
+  alias("raft_term", "pgraft_term"),
+  alias("memory_usage_bytes", "process_resident_memory_bytes"),
+  alias("postgresql_connections", "pgraft_postgresql_connections"),
+  alias("http_requests_in_flight", "pgraft_http_requests_in_flight"),
+]);
+
+const COUNTERS = metricsOfRows<Source>("ramd", "counter", [
+  [
+    "health_checks_total",
+    "Reports of all agents on their PostgreSQL",
+    (s) => s.context.ha()?.reports.counts().all,
+  ],
+  [
+    "health_checks_failed",
+    "Reports of a PostgreSQL that did not run",
+    (s) => s.context.ha()?.reports.counts().down,
+  ],
+  ["promotions_total", "Changes of primary", (s) => s.changes.all],
+  ["demotions_total", "Planned changes of primary", (s) => s.changes.planned],
+  [
+    "failovers_total",
+    "Unplanned changes of primary",
+    ({ changes }) => changes.all - changes.planned,
+  ],
+  ["http_requests_total", "HTTP requests", (s) => sumOf(s.samples, REQUESTS)],
+  ...["2xx", "4xx", "5xx"].map((status): MetricRow<Source> => [
+    `http_requests_${status}`,
+    `HTTP requests with a status of ${status}`,
+    ({ samples }) =>
+      sumOf(
+        samples.filter(({ pairs }) =>
+          pairs.some(([, value]) => value === status)
+        ),
+        REQUESTS,
+      ),
+  ]),
+]);
+
+function alias(name: string, own: string): MetricRow<Source> {
+  return [
+    name,
+    `The same as ${own}`,
+    (s) => s.samples.find((one) => one.name === own)?.value,
+  ];
+}
+
+function sumOf(samples: readonly SeriesSample[], name: string): number {
+  return samples.reduce(
+    (sum, one) => one.name === name ? sum + one.value : sum,
+    0,
+  );
+}
+
+function meanSeconds({ samples }: Source): number {
+  const seconds = sumOf(samples, "pgraft_http_request_duration_seconds_sum");
+  return seconds / Math.max(1, sumOf(samples, REQUESTS));
+}
+
+function uptimeSeconds({ context }: Source): number {
+  return (context.nowMs() - context.startedAtMs) / 1000;
+}
+
+function ofNode(
+  { nodes }: Source,
+  id: number,
+  value: number | undefined,
+): MetricSample[] {
+  const node = nodes.find((one) => one.node_id === id);
+  if (!node || value === undefined) return [];
+  return [{ labels: { node_id: String(id), hostname: node.hostname }, value }];
+}
+
+function ownHealth(source: Source): MetricSample[] {
+  const { nodes, context: { id } } = source;
+  const isHealthy = nodes.some((one) => one.node_id === id && one.is_healthy);
+  return ofNode(source, id, Number(isHealthy));
+}
+
+function lagsOf(facts: ServerFacts | null): Map<number, number> {
+  return new Map(
+    facts?.senders.flatMap(({ application_name: name, replayLagMs }) => {
+      const id = copyOfName(name)?.copy.id;
+      return id && replayLagMs !== null ? [[id, replayLagMs] as const] : [];
+    }),
+  );
+}
+
+function countChanges(
+  changes: Changes,
+  history: readonly HistoryRecord[],
+): void {
+  for (const { epoch, kind, from, to, openedAtMs } of history) {
+    if (epoch <= changes.epoch || openedAtMs === null) continue;
+    changes.epoch = epoch;
+    if (kind === "founding" || from === to) continue;
+    changes.all += 1;
+    if (kind === "switchover") changes.planned += 1;
+  }
+}
+
+/** Creates the function that renders ramd's metrics. A node has none until it has joined. */
+export function createRamdMetrics(
+  context: NodeContext,
+): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
+  const changes: Changes = { epoch: 0, all: 0, planned: 0 };
+  let last = { atMs: context.startedAtMs, cpuMs: 0 };
+  return (facts, samples) => {
+    if (context.ha() === null) return "";
+    countChanges(changes, context.machine.cluster().history);
+    const atMs = context.nowMs();
+    const cpuMs = sumOf(samples, "process_cpu_seconds_total") * 1000;
+    const cpuPercent = 100 * (cpuMs - last.cpuMs) / (atMs - last.atMs);
+    last = { atMs, cpuMs };
+    return renderForeignMetrics<Source>({
+      context,
+      cluster: ramdClusterOf(context),
+      nodes: ramdNodesOf(context),
+      facts,
+      samples,
+      changes,
+      lagsMs: lagsOf(facts),
+      cpuPercent,
+    }, [...GAUGES, ...COUNTERS]);
+  };
+}
+
+/** A route below `/api/v1`. With a body it is a POST, otherwise a GET. */
+interface RamdRoute<S extends v.GenericSchema, B> {
+  readonly path: string;
+  readonly access: Right;
+  readonly summary: string;
+  readonly body?: RouteBody<B>;
+  readonly response: S & { readonly description: string };
+  /** `id` is the path's `:id`; 0 if it has none. */
+  readonly run: (
+    input: { readonly id: number; readonly body: B },
+    call: RouteCall,
+  ) => NoInfer<JsonOf<S> | Promise<JsonOf<S>>>;
+}
+
+/** Creates one of ramd's routes. */
+export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
+  { path, access, summary, body, response, run }: RamdRoute<S, B>,
+): Route {
+  const params: Record<string, RouteParameter<number>> = path.endsWith(":id")
+    ? { id: MEMBER_ID_PARAMETER }
+    : {};
+  return defineRoute({
+    method: body ? "POST" : "GET",
+    path: `/api/v1/${path}`,
+    access,
+    summary: `ramd: ${summary}`,
+    params,
+    ...body && { body },
+    answers: jsonAnswers(response),
+    handle: async ({ params: { id = 0 }, body }, call) =>
+      respondWith<S>(response, await run({ id, body }, call)),
+  });
+}

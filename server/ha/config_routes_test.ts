@@ -1,0 +1,55 @@
+import { assertEquals } from "@std/assert";
+import type { NodeContext } from "../context.ts";
+import {
+  type CallerIdentity,
+  NO_CALL_DEADLINE,
+  type Right,
+} from "../platform/http/problem.ts";
+import { configRoutes, formatConfigAuthor } from "./config_routes.ts";
+
+const KEY = "AKIA-of-the-archive";
+const CONFIG = {
+  version: 1,
+  parameters: { archive_command: `s3 --key=${KEY}` },
+  hba: [],
+  cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
+  author: "",
+  comment: "",
+  atMs: 0,
+};
+const CONTEXT = {
+  ha: () => ({ state: () => ({ configs: [CONFIG], members: new Map() }) }),
+} as unknown as NodeContext;
+
+async function textFor(path: string, right: Right): Promise<string> {
+  const route = configRoutes(CONTEXT).find((one) =>
+    one.method === "GET" && one.path === path
+  );
+  const answer = await route?.handle({
+    request: new Request("http://node/"),
+    params: {},
+    query: new URLSearchParams(),
+    body: "",
+    from: "",
+    requestId: "",
+    end: NO_CALL_DEADLINE,
+    identity: { caller: "token one", right },
+  });
+  return answer?.text ?? "";
+}
+
+for (const path of ["/v1/config", "/v1/config/history"]) {
+  Deno.test(`${path} tells names to all who may read, and values to administrators`, async () => {
+    for (const right of ["read", "operate", "administer"] as const) {
+      const text = await textFor(path, right);
+      assertEquals(text.includes("archive_command"), true, right);
+      assertEquals(text.includes(KEY), right === "administer", right);
+    }
+  });
+}
+
+Deno.test("formatConfigAuthor() always has by what a change was let in", () => {
+  const by: CallerIdentity = { caller: "token deploy", right: "administer" };
+  assertEquals(formatConfigAuthor(by, ""), "token deploy");
+  assertEquals(formatConfigAuthor(by, "alice"), "alice (token deploy)");
+});

@@ -1,0 +1,313 @@
+import { messageOf, pause } from "../../base/mod.ts";
+import {
+  type ClusterState,
+  currentPrimary,
+  newestEpoch,
+} from "../../pg/cluster/mod.ts";
+import { type Observations, whyNotSettled } from "../../pg/policy/mod.ts";
+import { RaftError, type RaftServer } from "../../raft/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { logger } from "../platform/observe/logger.ts";
+import { createPartProposer } from "../platform/state/propose.ts";
+import type { HighAvailability } from "./ha.ts";
+import { requestMemberTask } from "./member_tasks.ts";
+import { switchOver } from "./operator_requests.ts";
+import type {
+  JobAction,
+  JobProgress,
+  RestartAction,
+  ScheduleCommand,
+  ScheduledJob,
+} from "./schedule.ts";
+
+const IDLE_POLL_MS = 500;
+const BUSY_POLL_MS = 50;
+/** A former leader must not repeat a step that its successor has taken. */
+const AS_LEADER = { forward: false };
+
+const LOG = logger("postgresql");
+/** A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon. */
+const MAX_JOB_DELAY_MS = 600_000;
+
+/** Options of {@linkcode runScheduledJobs}. */
+interface JobRunnerOptions {
+  readonly ha: HighAvailability;
+  readonly raft: RaftServer;
+  readonly jobs: () => readonly ScheduledJob[];
+  readonly signal: AbortSignal;
+}
+
+/** The input for a job's next step. */
+export function jobViewOf(ha: HighAvailability): JobView {
+  return {
+    state: ha.state(),
+    observations: ha.reports.observations(),
+    nowMs: Date.now(),
+  };
+}
+
+/** Carries out the jobs that are due whenever this node leads, until the signal. */
+export async function runScheduledJobs(
+  options: JobRunnerOptions,
+): Promise<void> {
+  const { ha, raft, jobs, signal } = options;
+  while (!signal.aborted) {
+    const isBusy = dueJob(jobs(), Date.now()) !== null &&
+      raft.leadership().role === "leader";
+    if (isBusy) {
+      await takeStep(options).catch((error) =>
+        LOG.debug("A job's step is tried again", { error: messageOf(error) })
+      );
+    }
+    await pause(ha.clock, isBusy ? BUSY_POLL_MS : IDLE_POLL_MS, signal);
+  }
+}
+
+async function takeStep({ ha, raft, jobs }: JobRunnerOptions): Promise<void> {
+  const { term } = raft.leadership();
+  await ha.confirm();
+  const job = dueJob(jobs(), Date.now());
+  if (job === null) return;
+  const step = nextJobStep(job, jobViewOf(ha));
+  if (step.kind === "update") {
+    return await save(raft, job, { ...step.progress, sinceMs: Date.now() });
+  }
+  if (step.kind === "wait") {
+    if (step.why !== job.text) await save(raft, job, { text: step.why });
+    return;
+  }
+  const propose: HighAvailability["proposer"]["propose"] = (command) =>
+    raft.leadership().term === term
+      ? ha.proposer.propose(command, AS_LEADER)
+      : Promise.reject(new RaftError("not_leader", "The leader has changed"));
+  const asLeader = { ...ha, proposer: { ...ha.proposer, propose } };
+  try {
+    if (step.kind === "restart") await requestMemberTask(asLeader, step);
+    else await switchOver(asLeader, step.target, step.from ?? undefined);
+  } catch (error) {
+    if (!(error instanceof Problem) || error.code === "outcome_unknown") {
+      throw error;
+    }
+    await save(raft, job, {
+      state: "failed",
+      text: error.message,
+      sinceMs: Date.now(),
+    });
+  }
+}
+
+async function save(
+  raft: RaftServer,
+  { id, revision }: ScheduledJob,
+  progress: Partial<JobProgress>,
+): Promise<void> {
+  const command: ScheduleCommand = { type: "update", id, revision, progress };
+  const data = new TextEncoder().encode(JSON.stringify(command));
+  await createPartProposer(raft)(
+    { part: "schedule", once: null, data },
+    AS_LEADER,
+  );
+  if (progress.state === "failed") {
+    LOG.warning("A job has failed", { job: id, why: progress.text });
+  }
+}
+
+/** What the leader knows when it chooses a job's next step. */
+export interface JobView {
+  readonly state: ClusterState;
+  readonly observations: Observations;
+  readonly nowMs: number;
+}
+
+/** What the leader does next for a job. */
+type JobStep =
+  | { readonly kind: "wait"; readonly why: string }
+  | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
+  | Extract<JobAction, { kind: "switchover" }>
+  | {
+    readonly kind: "restart";
+    readonly id: number;
+    readonly inPlace: boolean;
+  };
+
+/** Returns the job to work on. Only one runs at a time. */
+export function dueJob(
+  jobs: readonly ScheduledJob[],
+  nowMs: number,
+): ScheduledJob | null {
+  const due = jobs.filter(({ state, atMs }) =>
+    state === "waiting" && (atMs ?? 0) <= nowMs
+  );
+  return jobs.find(({ state }) => state === "running") ??
+    due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
+}
+
+/** Finds the next step of a job that is due. It depends on nothing that only one leader knows. */
+export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
+  const { action } = job;
+  const step = job.state === "waiting"
+    ? startJob(job, view)
+    : action.kind === "restart"
+    ? continueRestart(job, action, view)
+    : continueSwitchover(job, action, view);
+  const isEnd = step.kind === "update" && step.progress.state !== "running";
+  if (isEnd || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
+  return end(
+    "failed",
+    `Given up after a delay of 10 minutes: ${
+      step.kind === "wait" ? step.why : "the cluster was down or busy"
+    }`,
+  );
+}
+
+/** Lists the members to restart. The primary is last, so that it switches over to a standby that was restarted. */
+export function membersToRestart(
+  { nodes, role, pending }: RestartAction,
+  { state, observations }: JobView,
+): number[] {
+  const isPrimary = (id: number): boolean => currentPrimary(state)?.id === id;
+  return [...state.members.keys()].filter((id) =>
+    (nodes?.includes(id) ?? true) &&
+    (role === null || isPrimary(id) === (role === "primary")) &&
+    (!pending ||
+      Boolean(observations.get(id)?.report?.config.pendingRestart.length))
+  ).sort((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)) || a - b);
+}
+
+function end(state: "done" | "failed", text: string): JobStep {
+  return { kind: "update", progress: { state, text } };
+}
+
+function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
+  return {
+    kind: "update",
+    progress: { ...progress, state: "running", afterTask: state.lastOrder },
+  };
+}
+
+function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
+  const { state, observations } = view;
+  if (state.paused && atMs !== null) {
+    return end("failed", "The cluster was paused at the scheduled time");
+  }
+  if (state.phase.kind !== "open") {
+    return { kind: "wait", why: "No primary is open" };
+  }
+  if (action.kind === "switchover") {
+    return advance({ epoch: newestEpoch(state) }, view);
+  }
+  const version = state.configs.at(-1)?.version ?? 0;
+  const behind = [...state.members.keys()].find((id) => {
+    const config = observations.get(id)?.report?.config;
+    return !config || action.pending && config.isStale ||
+      config.version < version && config.fault === null;
+  });
+  if (behind !== undefined) {
+    return {
+      kind: "wait",
+      why: `Node ${behind} has not applied the configuration`,
+    };
+  }
+  const hasSecondPass = action.pending && action.nodes === null &&
+    action.role === null;
+  return advance(
+    { queue: membersToRestart(action, view), hasSecondPass },
+    view,
+  );
+}
+
+/** A standby can lower a limit such as max_connections only after the primary has. */
+function awaitsLowerLimits({ state, observations }: JobView): boolean {
+  return [...state.members.keys()].some((id) =>
+    observations.get(id)?.report?.config.pendingPrimary?.length
+  );
+}
+
+function continueSwitchover(
+  job: ScheduledJob,
+  action: Extract<JobAction, { kind: "switchover" }>,
+  { state }: JobView,
+): JobStep {
+  const { phase, history } = state;
+  if (phase.kind !== "open" || phase.handover) {
+    return { kind: "wait", why: "The primary is changing" };
+  }
+  if (phase.epoch === job.epoch) return action;
+  const primary = currentPrimary(state)?.id;
+  const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
+  return primary !== former && primary === (action.target ?? primary)
+    ? end("done", `Node ${primary} is the primary in epoch ${phase.epoch}`)
+    : end(
+      "failed",
+      `The target did not take over; node ${primary} is the primary`,
+    );
+}
+
+function continueRestart(
+  job: ScheduledJob,
+  action: RestartAction,
+  view: JobView,
+): JobStep {
+  const { state, observations } = view;
+  const [id, ...queue] = job.queue;
+  if (id === undefined) return endPass(job, action, view);
+  const order = state.members.get(id)?.order;
+  if (!order || order.number <= job.afterTask) {
+    if (state.paused && job.atMs !== null) {
+      return end("failed", "The cluster was paused meanwhile");
+    }
+    if (action.role === "standby" && currentPrimary(state)?.id === id) {
+      return advance({ queue }, view);
+    }
+    const why = whyNotSettled(state, observations, id);
+    return why === null
+      ? { kind: "restart", id, inPlace: action.inPlace }
+      : { kind: "wait", why };
+  }
+  if (order.kind !== "restart") {
+    return end("failed", `Node ${id} was asked for a ${order.kind} meanwhile`);
+  }
+  if (order.outcome === null) {
+    return { kind: "wait", why: `Node ${id} restarts` };
+  }
+  if (!order.outcome.done) {
+    return end("failed", `Node ${id} refuses: ${order.outcome.why}`);
+  }
+  const why = whyNotSettled(state, observations, null);
+  if (why !== null) return { kind: "wait", why };
+  const fault = observations.get(id)?.report?.config.fault;
+  // The other members would fail too.
+  if (fault) {
+    return end("failed", `Node ${id} runs with its former settings: ${fault}`);
+  }
+  return advance({
+    queue,
+    restarted: [...job.restarted, id],
+    text: `Node ${id} is restarted`,
+  }, view);
+}
+
+function endPass(
+  job: ScheduledJob,
+  action: RestartAction,
+  view: JobView,
+): JobStep {
+  if (!job.hasSecondPass) {
+    const nodes = [...new Set(job.restarted)];
+    return end(
+      "done",
+      nodes.length === 0
+        ? "No node needed a restart"
+        : `Restarted node ${nodes.join(", node ")}`,
+    );
+  }
+  const isStale = [...view.state.members.keys()].some((id) =>
+    view.observations.get(id)?.report?.config.isStale
+  );
+  return isStale || awaitsLowerLimits(view)
+    ? { kind: "wait", why: "The primary has not lowered its limits yet" }
+    : advance(
+      { queue: membersToRestart(action, view), hasSecondPass: false },
+      view,
+    );
+}

@@ -1,0 +1,441 @@
+import { invariant, waitForChange } from "../../base/mod.ts";
+import {
+  type ClusterCommand,
+  type ClusterState,
+  copyOf,
+  currentPrimary,
+  describeRule,
+  type Epoch,
+  hasLeftRules,
+  type HistoryRecord,
+  type MemberId,
+  newestEpoch,
+  NO_TAGS,
+  relationTo,
+  type Tags,
+  uncoveredRules,
+} from "../../pg/cluster/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { HighAvailability } from "./ha.ts";
+
+/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
+const MAX_TARGET_LAG_BYTES = 16 << 20;
+/** How long to wait for the new primary to open. */
+const CHANGE_TIMEOUT_MS = 60_000;
+
+/** The result of a switchover or failover. */
+export interface PrimaryChangeResult {
+  readonly primary: MemberId;
+  readonly epoch: Epoch;
+  readonly record: HistoryRecord | null;
+}
+
+/**
+ * Switches over to the given member, or to the best standby (R32).
+ *
+ * @param ha The node's high availability service.
+ * @param target The new primary; null for the best standby.
+ * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
+ */
+export async function switchOver(
+  ha: HighAvailability,
+  target: MemberId | null,
+  from?: MemberId,
+): Promise<PrimaryChangeResult> {
+  await ha.confirm();
+  const epoch = checkSwitchover(ha, target, from);
+  await proposeRequest(ha, { type: "handover", epoch, target });
+  return await waitForNewPrimary(ha, epoch, target);
+}
+
+/** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
+export function checkSwitchover(
+  ha: HighAvailability,
+  target: MemberId | null,
+  from?: MemberId,
+): Epoch {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind !== "open") {
+    throw new Problem(
+      "conflict",
+      "There is no open primary to switch over from; see /v1/explain",
+    );
+  }
+  if (phase.handover) {
+    throw new Problem("conflict", "A switchover is under way already");
+  }
+  // The command names the epoch, so this also holds when it is applied.
+  const primary = currentPrimary(state)?.id;
+  if (from !== undefined && from !== primary) {
+    throw new Problem(
+      "conflict",
+      `Node ${primary} is the primary, not node ${from}; nothing was changed`,
+    );
+  }
+  checkTarget(ha, state, target);
+  return phase.epoch;
+}
+
+function checkTarget(
+  ha: HighAvailability,
+  state: ClusterState,
+  target: MemberId | null,
+): void {
+  if (target !== null) {
+    const why = whyNoSwitchover(ha, state, target);
+    if (why !== null) throw new Problem("conflict", why);
+    return;
+  }
+  const reasons = [...state.members.keys()].map((id) =>
+    whyNoSwitchover(ha, state, id)
+  );
+  if (reasons.some((why) => why === null)) return;
+  throw new Problem(
+    "conflict",
+    `No standby can take over without loss: ${reasons.join("; ")}`,
+  );
+}
+
+/** Why a member can't be switched over to; null when it can. */
+function whyNoSwitchover(
+  ha: HighAvailability,
+  state: ClusterState,
+  id: MemberId,
+): string | null {
+  const why = whyIneligible(ha, state, id);
+  if (why !== null) return why;
+  const name = `node ${id}`;
+  // It streams until its clone begins, and would then miss the last WAL.
+  const task = state.members.get(id)?.order;
+  if (task?.kind === "reinit" && task.outcome === null) {
+    return `${name} is being reinitialized`;
+  }
+  const report = ha.reports.report(id);
+  if (!report?.following?.streaming) return `${name} does not stream`;
+  const primary = currentPrimary(state);
+  const sent = ha.reports.report(primary?.id ?? 0)?.primary;
+  // The two reports are of different moments, which under load looks like lag.
+  const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
+  const lagBytes = (sent?.flushLsn ?? 0) -
+    Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
+  return lagBytes > MAX_TARGET_LAG_BYTES
+    ? `${name} is ${lagBytes} bytes behind`
+    : null;
+}
+
+/** Why a member cannot become primary, regardless of its WAL position; null if it can. */
+function whyIneligible(
+  ha: HighAvailability,
+  state: ClusterState,
+  id: MemberId,
+): string | null {
+  const name = `node ${id}`;
+  if (currentPrimary(state)?.id === id) return `${name} is the primary`;
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
+  const seen = ha.reports.observations().get(id);
+  if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
+  return seen.report === null || !copyOf(state, id)
+    ? `${name} has no data yet`
+    : null;
+}
+
+/** An operator's request for a failover. */
+interface FailoverRequest {
+  readonly target: MemberId | null;
+  /** Permission to discard commits that no reachable member has (R31). */
+  readonly allowDataLoss: boolean;
+}
+
+/**
+ * Fails over to another member without the primary's cooperation.
+ *
+ * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
+ */
+export async function failOver(
+  ha: HighAvailability,
+  { target, allowDataLoss }: FailoverRequest,
+): Promise<PrimaryChangeResult> {
+  await ha.confirm();
+  const state = ha.state();
+  const { phase } = state;
+  checkFailover(ha, { target, allowDataLoss });
+  invariant("epoch" in phase, "there is a database");
+  const kind = allowDataLoss ? "forced" : "planned";
+  if (phase.kind === "sealing") {
+    const { epoch } = phase;
+    await proposeRequest(ha, {
+      type: "force",
+      epoch,
+      target,
+      atMs: Date.now(),
+    });
+    return await waitForNewPrimary(ha, epoch - 1, target);
+  }
+  const epoch = newestEpoch(state);
+  await proposeRequest(ha, {
+    type: "attempt",
+    epoch: epoch + 1,
+    expected: { kind: phase.kind, epoch: phase.epoch },
+    attempt: { kind, target },
+    // The history says "forced" only where commits may be lost.
+    reason: allowDataLoss ? "forced" : "requested",
+    detail: "An operator asked for a failover",
+    lostAtMs: Date.now(),
+    atMs: Date.now(),
+  });
+  return await waitForNewPrimary(ha, epoch, target);
+}
+
+/** Throws what {@linkcode failOver} would refuse now. */
+export function checkFailover(
+  ha: HighAvailability,
+  { target, allowDataLoss }: FailoverRequest,
+): void {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "founding") {
+    throw new Problem("conflict", "There is no database yet");
+  }
+  if (target !== null && !state.members.has(target)) {
+    throw new Problem("not_found", `Node ${target} is no data member`);
+  }
+  if (target !== null) requireAbleTarget(ha, target, allowDataLoss);
+  if (allowDataLoss) return;
+  refuseLoss(ha, state);
+  requireCandidate(ha, state, target);
+  if (phase.kind === "sealing") {
+    throw new Problem("conflict", "An attempt is under way; see /v1/explain");
+  }
+}
+
+/** Refuses a failover that would stop the primary while no other member can take over. */
+function requireCandidate(
+  ha: HighAvailability,
+  state: ClusterState,
+  target: MemberId | null,
+): void {
+  const asked = target === null ? [...state.members.keys()] : [target];
+  const reasons = asked.map((id) => whyIneligible(ha, state, id));
+  if (reasons.includes(null)) return;
+  throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+}
+
+/** Refuses a target that can't win, before anything stops (R32). */
+function requireAbleTarget(
+  ha: HighAvailability,
+  target: MemberId,
+  allowDataLoss: boolean,
+): void {
+  const why = whyCannotWin(ha, target, allowDataLoss);
+  if (why === null) return;
+  throw new Problem("conflict", `Node ${target} can't take over: ${why}`);
+}
+
+function whyCannotWin(
+  ha: HighAvailability,
+  id: MemberId,
+  allowDataLoss: boolean,
+): string | null {
+  const state = ha.state();
+  const seen = ha.reports.observations().get(id);
+  const report = seen?.agent === "alive" ? seen.report : null;
+  if (!report?.position) {
+    return "its agent does not answer, or it has no valid data";
+  }
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
+  if (report.isKept) {
+    return allowDataLoss
+      ? null
+      : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
+  }
+  // Before an epoch opens, nothing in it was acknowledged, so a copy that has left its history may still be the best.
+  const { phase } = state;
+  return phase.kind === "open" &&
+      relationTo(state, report.position, phase.epoch).kind !== "prefix"
+    ? "its WAL has diverged from the primary's; wait until it streams"
+    : null;
+}
+
+/** Why the operator's own settings keep a member from becoming primary; null if they do not. */
+function whyBarred(state: ClusterState, id: MemberId): string | null {
+  const name = `node ${id}`;
+  const member = state.members.get(id);
+  if (!member) return `${name} is no member with PostgreSQL`;
+  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (member.maintenance) return `${name} is in maintenance`;
+  return member.leaving ? `${name} is leaving` : null;
+}
+
+/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
+function refuseLoss(ha: HighAvailability, state: ClusterState): void {
+  const seen = ha.reports.observations();
+  const there = [...state.members.keys()].filter((id) =>
+    seen.get(id)?.agent === "alive" &&
+    (seen.get(id)?.report?.position ?? null) !== null
+  );
+  const copies = there.flatMap((id) => {
+    const copy = copyOf(state, id);
+    const position = seen.get(id)?.report?.position ?? null;
+    return copy ? [{ ...copy, position }] : [];
+  });
+  const rules = uncoveredRules(state, copies);
+  if (rules.length === 0) return;
+  const missing = [...state.members.keys()].filter((id) => !there.includes(id));
+  throw new Problem(
+    "conflict",
+    `Acknowledged commits could be lost: ${
+      missing.map((id) => `node ${id}`).join(", ")
+    } can't be sealed, ` +
+      `and what is left does not cover: ${
+        rules.map(describeRule).join("; ")
+      }. ` +
+      missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
+        `An operator has stopped node ${id}: try pgraft ctl start ${id} first. `
+      ).join("") +
+      "Allow it with allow_data_loss (ctl: --allow-data-loss)",
+    { extra: { missing, rules: rules.map(describeRule) } },
+  );
+}
+
+/** Waits for the end of a failover that the policy has yet to begin. */
+export async function waitForEpochAfter(
+  ha: HighAvailability,
+  since: Epoch,
+): Promise<PrimaryChangeResult> {
+  const hasBegun = (state: ClusterState): boolean => newestEpoch(state) > since;
+  if (hasBegun(await waitForClusterState(ha, CHANGE_TIMEOUT_MS, hasBegun))) {
+    return await waitForNewPrimary(ha, since, null);
+  }
+  throw new Problem(
+    "outcome_unknown",
+    "No failover has begun; see /v1/explain",
+  );
+}
+
+/** Waits until an epoch after `since` is open, or the switchover is cancelled. */
+async function waitForNewPrimary(
+  ha: HighAvailability,
+  since: Epoch,
+  target: MemberId | null,
+): Promise<PrimaryChangeResult> {
+  const state = await waitForClusterState(
+    ha,
+    CHANGE_TIMEOUT_MS,
+    ({ phase }) =>
+      phase.kind === "open" &&
+      (phase.epoch > since || phase.handover === null),
+  );
+  const { phase } = state;
+  const primary = currentPrimary(state)?.id ?? 0;
+  if (phase.kind !== "open") {
+    throw new Problem(
+      "outcome_unknown",
+      "No primary has opened in time; see /v1/explain",
+    );
+  }
+  if (phase.epoch === since) {
+    throw new Problem(
+      "conflict",
+      "The switchover was cancelled before the primary stopped; see /v1/explain",
+    );
+  }
+  const record = state.history.find(({ epoch }) => epoch === phase.epoch) ??
+    null;
+  if (target !== null && primary !== target) {
+    throw new Problem(
+      "conflict",
+      `Node ${primary} is the primary now, not node ${target}: ${
+        record?.why ?? ""
+      }`,
+    );
+  }
+  return { primary, epoch: phase.epoch, record };
+}
+
+/** Pauses or resumes the policy's automatic actions (R33). */
+export async function setPaused(
+  ha: HighAvailability,
+  paused: boolean,
+): Promise<void> {
+  await proposeRequest(ha, { type: "pause", paused });
+}
+
+/** Changes some tags of a member. */
+export async function setTags(
+  ha: HighAvailability,
+  id: MemberId,
+  change: Partial<Tags>,
+): Promise<Tags> {
+  await ha.confirm();
+  const member = ha.state().members.get(id);
+  if (!member) throw new Problem("not_found", `Node ${id} is no data member`);
+  const tags = { ...NO_TAGS, ...member.tags, ...change };
+  await proposeRequest(ha, { type: "tags", id, tags });
+  return tags;
+}
+
+/**
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * that no commit depends on its copy, and it receives no more WAL.
+ */
+export async function removeFromSyncRules(
+  ha: HighAvailability,
+  id: MemberId,
+): Promise<void> {
+  if (!ha.state().members.has(id)) return;
+  if (ha.state().paused) {
+    throw new Problem(
+      "conflict",
+      "During a pause, no member can leave the sync rule; run pgraft ctl resume first",
+    );
+  }
+  await proposeRequest(ha, { type: "leave", id });
+  const isOut = (now: ClusterState): boolean =>
+    whyNotRemovable(now, id) === null;
+  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
+  const why = whyNotRemovable(state, id);
+  if (why !== null) throw new Problem("conflict", why);
+}
+
+/** Why a leaving member cannot be removed yet; null if it can. */
+function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
+  const member = state.members.get(id);
+  if (!member) return null;
+  if (!hasLeftRules(state, member)) {
+    return `Node ${id} is still part of a sync rule; see /v1/explain`;
+  }
+  return member.excluded || state.systemId === null
+    ? null
+    : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
+}
+
+/** Commits an operator's command. Throws a conflict if the state machine refuses it. */
+export async function proposeRequest(
+  ha: HighAvailability,
+  command: ClusterCommand,
+): Promise<void> {
+  const result = await ha.proposer.propose(command);
+  if (result.kind === "done") return;
+  throw new Problem("conflict", result.why);
+}
+
+/**
+ * Waits until the locally applied state meets a condition.
+ *
+ * @param ha The node's high availability service.
+ * @param timeoutMs The timeout.
+ * @param holds The condition.
+ * @returns The state then, or at the deadline.
+ */
+export async function waitForClusterState(
+  ha: HighAvailability,
+  timeoutMs: number,
+  holds: (state: ClusterState) => boolean,
+): Promise<ClusterState> {
+  const limits = { clock: ha.clock, timeoutMs };
+  await waitForChange(ha.onChange, () => holds(ha.state()), limits);
+  return ha.state();
+}

@@ -1,0 +1,404 @@
+import { commandWord, formatLsn, quoteIdentifier } from "../../base/mod.ts";
+import {
+  type ClusterState,
+  type ConfigVersion,
+  currentPrimary,
+  type DataMember,
+  describeRule,
+  type HistoryRecord,
+  type MemberTask,
+  newestGrant,
+  newestRule,
+  type SyncRule,
+  type Tags,
+} from "../../pg/cluster/mod.ts";
+import {
+  type AgentReport,
+  type CopyProgress,
+  describeService,
+  explainMembers,
+  type GroupView,
+  type RoleChange,
+} from "../../pg/policy/mod.ts";
+import type { JsonOf } from "../platform/http/schemas.ts";
+import {
+  diffParameters,
+  flattenConfigVersion,
+  formatClusterSettings,
+} from "./cluster_config.ts";
+import type { HighAvailability } from "./ha.ts";
+import type { PostgresStatus } from "./metrics.ts";
+import { describeHookFailure } from "./role_hook.ts";
+import type {
+  ClusterJson,
+  CONFIG_VERSIONS_RESPONSE,
+  ConfigHeadJson,
+  ConfigJson,
+  ExplainJson,
+  HISTORY_RESPONSE,
+  HistoryRecordJson,
+  MemberConfigJson,
+  MemberJson,
+  MemberPostgresJson,
+  ServiceJson,
+  TagsJson,
+} from "./schemas.ts";
+
+/** A member's `trouble` while it sends no reports. */
+export const AGENT_IS_SILENT = "Its agent does not answer";
+
+/** The open primary for `/v1/cluster`; null if there is none. */
+export function primaryToJson(ha: HighAvailability): ClusterJson["primary"] {
+  const state = ha.state();
+  const grant = newestGrant(state);
+  const primary = currentPrimary(state);
+  if (state.phase.kind !== "open" || !grant || !primary) return null;
+  const report = ha.reports.report(primary.id);
+  return {
+    id: primary.id,
+    epoch: grant.epoch,
+    timeline: grant.timeline,
+    lsn: formatLsn(report?.primary?.flushLsn ?? grant.startLsn),
+  };
+}
+
+/** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
+export function serviceToJson(
+  ha: HighAvailability,
+  group: GroupView,
+): ServiceJson {
+  const { code, writable, spareNodes, text, next } = describeService(
+    ha.state(),
+    ha.reports.observations(),
+    group,
+  );
+  return { code, writable, spare_nodes: spareNodes, text, next };
+}
+
+/** The sync rule for `/v1/cluster`; null if there is none. */
+export function syncToJson(ha: HighAvailability): ClusterJson["sync"] {
+  const state = ha.state();
+  const rule = newestRule(state);
+  if (!rule) return null;
+  return {
+    mode: state.mode,
+    standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
+    required: rule.required,
+    degraded: isDegraded(state, rule),
+  };
+}
+
+/** A member's PostgreSQL for `/v1/cluster`; null for a member without PostgreSQL. */
+export function memberPostgresToJson(
+  ha: HighAvailability,
+  id: number,
+): MemberPostgresJson & Pick<MemberJson, "role" | "state" | "tags"> | null {
+  const state = ha.state();
+  const member = state.members.get(id);
+  if (!member) return null;
+  const seen = ha.reports.observations().get(id);
+  const report = seen?.report ?? null;
+  const isHeard = seen?.agent === "alive";
+  return {
+    role: isHeard ? roleOf(state, member, report) : "none",
+    state: isHeard ? report?.state ?? "starting" : "stopped",
+    host: member.host,
+    port: member.port,
+    postgresql_version: report?.version ?? member.version,
+    timeline: report?.timeline ?? 0,
+    lsn: report?.position ? formatLsn(report.position.lsn) : null,
+    lag_bytes: lagOf(ha, state, report),
+    replay_lag_bytes: replayLagOf(report),
+    upstream_id: isHeard && report?.following?.streaming
+      ? report.following.upstream
+      : null,
+    open: acceptsClients(report),
+    sync_waiters: report?.primary?.syncWaiters ?? 0,
+    trouble: isHeard
+      ? report?.trouble ?? subscriptionTrouble(state, report)
+      : AGENT_IS_SILENT,
+    copy: copyToJson(report?.copy),
+    maintenance: member.maintenance,
+    order: member.order ? orderToJson(member.order) : null,
+    config: memberConfigToJson(report),
+    role_change: roleChangeToJson(report?.roleChange),
+    tags: tagsToJson(member.tags),
+  };
+}
+
+/** Names the subscriptions of one database that a failover would cost rows, and the command that mends them (T40). */
+function subscriptionTrouble(
+  { members }: ClusterState,
+  report: AgentReport | null,
+): string | null {
+  const all = report?.unsafeSubscriptions ?? [];
+  const database = all[0]?.database;
+  if (database === undefined || members.size < 2) return null;
+  const names = all.filter((one) => one.database === database)
+    .map(({ name }) => quoteIdentifier(name));
+  const sql = names.map((name) =>
+    `alter subscription ${name} set (synchronous_commit = on)`
+  ).join("; ");
+  return `The subscription ${
+    names.join(", ")
+  } confirms rows to its publisher before a standby has them, so a failover would lose rows without an error. ` +
+    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${
+      commandWord(sql)
+    }`;
+}
+
+/** Returns why no client can log in on the primary, or null. */
+export function whyPrimaryRefusesLogins(ha: HighAvailability): string | null {
+  const id = currentPrimary(ha.state())?.id ?? 0;
+  return ha.reports.report(id)?.loginsRefused ?? null;
+}
+
+/** Whether a primary is open and clients can log in there. */
+function acceptsClients(report: AgentReport | null): boolean {
+  return report?.primary?.open === true && report.loginsRefused === undefined;
+}
+
+/** The progress of a member's clone; null if none is running. */
+function copyToJson(
+  copy: CopyProgress | undefined,
+): MemberPostgresJson["copy"] {
+  if (!copy) return null;
+  const { doneBytes, totalBytes } = copy;
+  return { done_bytes: doneBytes, total_bytes: totalBytes };
+}
+
+function orderToJson(
+  { number, kind, atMs, outcome }: MemberTask,
+): MemberPostgresJson["order"] {
+  return {
+    number,
+    kind,
+    at_ms: atMs,
+    state: outcome === null ? "under way" : outcome.done ? "done" : "refused",
+    why: outcome?.why ?? "",
+  };
+}
+
+/** The configuration version that a member has applied, and its pending parameters. */
+function memberConfigToJson(report: AgentReport | null): MemberConfigJson {
+  const { version, pendingRestart, pendingPrimary = [], fault } =
+    report?.config ?? { version: 0, pendingRestart: [], fault: null };
+  return {
+    version,
+    pending_restart: pendingRestart,
+    pending_primary: pendingPrimary,
+    fault,
+  };
+}
+
+/** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
+export function configToJson(
+  ha: HighAvailability,
+  config: ConfigVersion,
+): Required<ConfigJson> {
+  const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
+  return {
+    ...configHeadToJson(config),
+    parameters: config.parameters,
+    hba: config.hba,
+    cluster: formatClusterSettings(config.cluster),
+    members: members.map((id) => ({
+      id,
+      ...memberConfigToJson(ha.reports.report(id)),
+    })),
+  };
+}
+
+function configHeadToJson(
+  { version, author, comment, atMs }: ConfigVersion,
+): ConfigHeadJson {
+  return { version, author, comment, at_ms: atMs };
+}
+
+/** The retained versions, newest first, each with its changes (`/v1/config/history`). */
+export function configVersionsToJson(
+  ha: HighAvailability,
+): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
+  const { configs } = ha.state();
+  const values = configs.map(flattenConfigVersion);
+  const versions = configs.map((config, at) => ({
+    ...configHeadToJson(config),
+    // The changes of the oldest version are unknown once its predecessor is dropped.
+    changes: at === 0 && config.version > 1
+      ? null
+      : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
+  }));
+  return { versions: versions.toReversed() };
+}
+
+function roleChangeToJson(
+  change: RoleChange | undefined,
+): MemberPostgresJson["role_change"] {
+  if (change === undefined) return null;
+  const { role, state, exitCode, atMs, tookMs, said } = change;
+  const isGood = state === "running" || (state === "done" && exitCode === 0);
+  return {
+    role,
+    state,
+    exit_code: exitCode,
+    at_ms: atMs,
+    took_ms: tookMs,
+    said,
+    trouble: isGood ? null : describeHookFailure(change),
+  };
+}
+
+/** A member's tags for the API. */
+export function tagsToJson(
+  { failoverPriority, cascadeFrom, ...flags }: Tags,
+): TagsJson {
+  return {
+    ...flags,
+    failover_priority: failoverPriority,
+    cascade_from: cascadeFrom,
+  };
+}
+
+/** A server counts as primary only if it runs as one and the replicated state names it. */
+function roleOf(
+  state: ClusterState,
+  { id }: DataMember,
+  report: AgentReport | null,
+): MemberJson["role"] {
+  if (!report) return "none";
+  const isGranted = currentPrimary(state)?.id === id;
+  if (report.role === "primary") return isGranted ? "primary" : "none";
+  return report.role;
+}
+
+function lagOf(
+  ha: HighAvailability,
+  state: ClusterState,
+  report: AgentReport | null,
+): number | null {
+  const primary = currentPrimary(state);
+  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
+  if (flushLsn === undefined || !report?.position) return null;
+  return Math.max(0, flushLsn - report.position.lsn);
+}
+
+function replayLagOf(report: AgentReport | null): number | null {
+  return report?.role === "standby" && report.position
+    ? Math.max(0, report.position.lsn - report.replayLsn)
+    : null;
+}
+
+/** The values for the metrics of a node's PostgreSQL. */
+export function postgresStatus(
+  ha: HighAvailability,
+  id: number,
+): PostgresStatus {
+  const state = ha.state();
+  const report = ha.reports.report(id);
+  const rule = newestRule(state);
+  const gaps = state.history.flatMap(({ gapMs }) => gapMs ?? []);
+  return {
+    epoch: newestGrant(state)?.epoch ?? 0,
+    role: report?.role ?? null,
+    open: acceptsClients(report),
+    lagBytes: lagOf(ha, state, report),
+    replayLagBytes: replayLagOf(report),
+    streaming: report?.state === "streaming",
+    pendingRestart: report?.config.pendingRestart.length ?? 0,
+    configRefused: Boolean(report?.config.fault),
+    maintenance: state.members.get(id)?.maintenance ?? false,
+    roleHookFailed: Boolean(roleChangeToJson(report?.roleChange)?.trouble),
+    syncWaiters: report?.primary?.syncWaiters ?? 0,
+    degraded: rule !== null && isDegraded(state, rule),
+    paused: state.paused,
+    lastGapMs: gaps.at(-1) ?? null,
+  };
+}
+
+/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
+export function countFailoverCandidates(ha: HighAvailability): number | null {
+  const { members } = ha.state();
+  if (members.size < 2) return null;
+  return [...members.values()].filter(({ id, tags, maintenance, leaving }) =>
+    !tags.nofailover && !maintenance && !leaving && !ha.reports.isLost(id) &&
+    ha.reports.report(id)?.state === "streaming"
+  ).length;
+}
+
+function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {
+  return mode !== "off" && rule.required === 0 && members.size > 1;
+}
+
+/** The policy's findings and next command (`/v1/explain`). */
+export function explainToJson(
+  ha: HighAvailability,
+): Omit<ExplainJson, "service"> {
+  const state = ha.state();
+  const { input, decision } = ha.policyLoop.evaluate();
+  return {
+    phase: state.phase.kind,
+    epoch: "epoch" in state.phase ? state.phase.epoch : 0,
+    paused: state.paused,
+    mode: state.mode,
+    rules: state.rules.map(describeRule),
+    flushed: state.flushed &&
+      { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
+    next: decision.command?.type ?? null,
+    findings: decision.findings,
+    members: explainMembers(state, input),
+  };
+}
+
+/** The changes of primary, newest first (`/v1/failover/history`). */
+export function historyToJson(
+  ha: HighAvailability,
+): JsonOf<typeof HISTORY_RESPONSE> {
+  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
+}
+
+/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
+export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
+  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
+  const { barrierAtMs, openedAtMs } = record;
+  return {
+    epoch: record.epoch,
+    kind: record.kind,
+    reason: record.reason,
+    detail: record.detail,
+    from: record.from,
+    to: record.to,
+    timeline: record.timeline,
+    start_lsn: formatLsn(record.startLsn),
+    why: record.why,
+    gave_up: record.gaveUp,
+    possible_loss: record.possibleLoss,
+    damage: record.damage,
+    sealed: record.sealed.map(({ id, position }) => ({
+      id,
+      epoch: position?.epoch ?? 0,
+      lsn: position ? formatLsn(position.lsn) : null,
+    })),
+    lost_at_ms: lostAtMs,
+    detected_at_ms: detectedAtMs,
+    granted_at_ms: grantedAtMs,
+    promoted_at_ms: promotedAtMs,
+    barrier_at_ms: barrierAtMs,
+    opened_at_ms: openedAtMs,
+    phases_ms: {
+      detect: detectedAtMs - lostAtMs,
+      seal: between(detectedAtMs, grantedAtMs),
+      promote: between(grantedAtMs, promotedAtMs),
+      barrier: between(promotedAtMs, barrierAtMs),
+      open: between(barrierAtMs, openedAtMs),
+    },
+    gap_ms: record.gapMs,
+    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+      ...wal,
+      may_be_acknowledged: mayBeAcknowledged,
+    })),
+  };
+}
+
+function between(from: number | null, to: number | null): number | null {
+  return from === null || to === null ? null : to - from;
+}

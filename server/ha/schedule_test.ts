@@ -1,0 +1,76 @@
+import { assertEquals } from "@std/assert";
+import { encodePartOperation } from "../platform/state/envelope.ts";
+import {
+  createNodeMachine,
+  type NodeMachine,
+} from "../platform/state/machine.ts";
+import type { ScheduleCommand } from "./schedule.ts";
+
+function apply(machine: NodeMachine, command: ScheduleCommand): string {
+  const data = encodePartOperation({
+    part: "schedule",
+    once: null,
+    data: new TextEncoder().encode(JSON.stringify(command)),
+  });
+  const result = machine.applyOperation(
+    { kind: "custom", data },
+    machine.getLastAppliedIndex() + 1,
+  );
+  return JSON.parse(new TextDecoder().decode(result)).kind;
+}
+
+function add(atMs: number | null): ScheduleCommand {
+  return {
+    type: "add",
+    request: {
+      action: { kind: "switchover", target: null, from: null },
+      atMs,
+      createdAtMs: 0,
+      author: "",
+    },
+  };
+}
+
+Deno.test("of two requests that race for a job, the second is refused", () => {
+  const start: ScheduleCommand = {
+    type: "update",
+    id: 1,
+    revision: 0,
+    progress: { state: "running" },
+  };
+  const cancel: ScheduleCommand = { type: "cancel", id: 1, atMs: 0 };
+  for (
+    const pair of [[start, cancel], [cancel, start], [start, start], [
+      start,
+      add(null),
+    ], [add(null), add(null)]]
+  ) {
+    const machine = createNodeMachine();
+    assertEquals([add(5), ...pair].map((one) => apply(machine, one)), [
+      "done",
+      "done",
+      "conflict",
+    ]);
+  }
+});
+
+Deno.test("the schedule is bounded, forgets no waiting job, and survives a snapshot", () => {
+  const machine = createNodeMachine();
+  for (let atMs = 1; atMs < 100; atMs++) {
+    apply(machine, add(atMs));
+    if (atMs > 1 && atMs < 50) {
+      apply(machine, {
+        type: "cancel",
+        id: machine.getLastAppliedIndex(),
+        atMs,
+      });
+    }
+  }
+  assertEquals([machine.schedule().length, machine.schedule()[0]?.id], [40, 1]);
+  const copy = createNodeMachine();
+  const index = machine.getLastAppliedIndex();
+  const restore = copy.restoreFromSnapshot(index);
+  for (const piece of machine.createSnapshot(index)) restore.piece(piece);
+  restore.done();
+  assertEquals(copy.schedule(), machine.schedule());
+});

@@ -1,0 +1,77 @@
+import type { Clock } from "../../base/mod.ts";
+import type { Instance } from "../../pg/instance/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+
+const QUERY_TIMEOUT_MS = 3000;
+const MAX_WAITING = 16;
+/** A later turn is given up: its caller may have gone, and a signal must not come long after that. */
+const MAX_TURN_WAIT_MS = 3000;
+
+/** Runs one query, once, and returns its rows as JSON values. */
+export type InspectQuery = <T>(
+  text: string,
+  params?: readonly unknown[],
+) => Promise<T[]>;
+
+/**
+ * Lends a new connection to one caller at a time. So operators never delay the agent's queries, and take at most one
+ * of PostgreSQL's connections.
+ *
+ * @param instance Returns the local PostgreSQL, or throws why it can't be asked.
+ * @param clock The time source.
+ */
+export function createInspectConnection(
+  instance: () => Pick<Instance, "open">,
+  clock: Clock,
+): <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T> {
+  let last: Promise<unknown> = Promise.resolve();
+  let waiting = 0;
+  return async (use) => {
+    if (waiting >= MAX_WAITING) throw busy();
+    waiting += 1;
+    const askedMs = clock.nowMs();
+    const mine = last.then(() => {
+      waiting -= 1;
+      if (clock.nowMs() - askedMs > MAX_TURN_WAIT_MS) throw busy();
+      return lend(instance(), use);
+    });
+    last = mine.catch(() => {});
+    return await mine;
+  };
+}
+
+function busy(): Problem {
+  return new Problem("busy", "PostgreSQL is still answering earlier requests");
+}
+
+async function lend<T>(
+  instance: Pick<Instance, "open">,
+  use: (query: InspectQuery) => Promise<T>,
+): Promise<T> {
+  const connection = await instance.open({ timeoutMs: QUERY_TIMEOUT_MS });
+  try {
+    return await use(
+      jsonQueryOf((text, params) =>
+        connection.run(text, params, QUERY_TIMEOUT_MS)
+      ),
+    );
+  } finally {
+    await connection.end();
+  }
+}
+
+/** Makes an {@linkcode InspectQuery} of a function that runs a statement. */
+export function jsonQueryOf(
+  run: (
+    text: string,
+    params: readonly unknown[],
+  ) => Promise<{ readonly json: string }[]>,
+): InspectQuery {
+  return async (text, params = []) => {
+    const rows = await run(
+      `select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`,
+      params,
+    );
+    return rows.map(({ json }) => JSON.parse(json));
+  };
+}

@@ -1,0 +1,372 @@
+import * as v from "valibot";
+import {
+  CLUSTER_RESPONSE,
+  HISTORY_RECORD_SCHEMA,
+  NEW_PRIMARY_RESPONSE,
+} from "../ha/schemas.ts";
+import {
+  described,
+  type JsonOf,
+  responseSchema,
+  UINT,
+} from "../platform/http/schemas.ts";
+
+const OF_MEMBER = { member_id: UINT, member: v.string() };
+/** The most lines that one request returns. */
+export const MAX_LOG_PAGE_LINES = 10_000;
+const MEASURED = v.nullable(v.number());
+
+const MISSING = described(
+  v.array(v.object({ ...OF_MEMBER, why: v.string() })),
+  "The members that could not be asked",
+);
+/** The members that could not be asked. */
+export type MissingMembersJson = JsonOf<typeof MISSING>;
+
+export const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
+  lines: v.array(v.string()),
+  cursor: described(v.string(), "Give it as `after` to get the next lines"),
+  gap: described(
+    v.boolean(),
+    "Whether lines that were asked for may be missing before these",
+  ),
+});
+/** A part of the agent's or PostgreSQL's log. */
+export type LogPageJson = JsonOf<typeof LOG_PAGE_RESPONSE>;
+
+const SESSION = v.object({
+  ...OF_MEMBER,
+  pid: UINT,
+  user: v.nullable(v.string()),
+  database: v.nullable(v.string()),
+  application: v.string(),
+  client: described(
+    v.nullable(v.string()),
+    "The client's own address, also behind a router",
+  ),
+  router: described(
+    v.nullable(v.string()),
+    "The address of its router; null for a direct session",
+  ),
+  state: described(v.nullable(v.string()), "As in pg_stat_activity"),
+  state_ms: described(v.nullable(UINT), "The time in this state"),
+  transaction_ms: v.nullable(UINT),
+  wait: described(v.nullable(v.string()), "The wait event, as TYPE:NAME"),
+  waits_for_standbys: v.boolean(),
+  blocked_by: described(v.array(UINT), "0 stands for a prepared transaction"),
+  blocking: described(v.boolean(), "Whether a session waits for this one"),
+  session_start: described(v.string(), "Seconds since 1970"),
+  statement_start: v.nullable(v.string()),
+  statement: described(
+    v.nullable(v.string()),
+    "Its first 1024 characters. Only for administrators",
+  ),
+});
+/** A session of PostgreSQL. */
+export type SessionJson = JsonOf<typeof SESSION>;
+
+export const SESSIONS_RESPONSE = responseSchema(
+  "The sessions of clients and of autovacuum",
+  {
+    sessions: described(
+      v.array(SESSION),
+      "At most 500 for each member: blocking ones first, idle ones last",
+    ),
+    totals: v.array(v.object({ ...OF_MEMBER, sessions: UINT })),
+    missing: MISSING,
+  },
+);
+/** The sessions of the members. */
+export type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
+
+export const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
+  pid: UINT,
+  ended: described(
+    v.boolean(),
+    "Whether the statement or the session was seen to end",
+  ),
+  waited_for_standbys: described(
+    v.boolean(),
+    "The terminated session had committed on the primary, but no standby had confirmed it",
+  ),
+});
+/** The result of cancel or terminate. */
+export type SignalJson = JsonOf<typeof SIGNAL_RESPONSE>;
+
+const SLOT = v.object({
+  ...OF_MEMBER,
+  name: v.string(),
+  type: v.string(),
+  database: v.nullable(v.string()),
+  managed: described(v.boolean(), "Whether pgraft creates and drops it"),
+  active: v.boolean(),
+  wal_status: described(v.nullable(v.string()), "As in pg_replication_slots"),
+  restart_lsn: v.nullable(v.string()),
+  retained_bytes: described(UINT, "The WAL that the slot keeps"),
+  safe_bytes: described(
+    v.nullable(v.number()),
+    "How much more WAL may be written before the slot is lost",
+  ),
+});
+/** A replication slot. */
+export type SlotJson = JsonOf<typeof SLOT>;
+
+export const SLOTS_RESPONSE = responseSchema("The replication slots", {
+  slots: v.array(SLOT),
+  missing: MISSING,
+});
+
+const DIAGNOSIS = v.object({
+  severity: v.picklist(["warning", "problem"]),
+  member: described(v.nullable(v.string()), "Null for the whole cluster"),
+  text: v.string(),
+  command: described(
+    v.string(),
+    "What mends it, or finds its cause. Words in capitals are to be filled in",
+  ),
+});
+/** One finding of the doctor. */
+export type DiagnosisJson = JsonOf<typeof DIAGNOSIS>;
+
+export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
+  checks: v.array(v.object({
+    name: v.string(),
+    status: described(
+      v.picklist(["ok", "incomplete", "warning", "problem"]),
+      "Incomplete: nothing was found, but not every member could be checked",
+    ),
+    findings: v.array(DIAGNOSIS),
+  })),
+});
+/** The doctor's checks. */
+export type DoctorJson = JsonOf<typeof DOCTOR_RESPONSE>;
+
+export const AUDIT_RESPONSE = responseSchema(
+  "The changing calls that the members have answered since their start",
+  {
+    calls: described(
+      v.array(v.object({
+        ...OF_MEMBER,
+        at_ms: v.number(),
+        caller: v.string(),
+        from: v.string(),
+        call: v.string(),
+        request: described(v.string(), "Without its secrets"),
+        outcome: described(v.string(), "`done`, or the problem's code"),
+      })),
+      "Newest first",
+    ),
+    missing: MISSING,
+  },
+);
+
+export const BUG_REPORT_RESPONSE = responseSchema(
+  "What a bug report needs, with secrets redacted",
+  {
+    created_at: v.string(),
+    created_by: described(v.string(), "The contacted node"),
+    version: v.string(),
+    missing: described(v.array(v.string()), "What could not be gathered"),
+    parts: described(
+      v.object({}),
+      "For people to read; the form may change with any version",
+    ),
+  },
+);
+
+/** The answer of `POST /v1/router/survey`. */
+export const SURVEY_RESPONSE = responseSchema(
+  "What a switchover would do to the primary's sessions",
+  {
+    movable: described(UINT, "Sessions that would go on with the new primary"),
+    ending: v.array(v.object({
+      reason: v.string(),
+      text: described(v.string(), 'It continues the words "a session that"'),
+      count: UINT,
+    })),
+    missing: MISSING,
+  },
+);
+
+/** The answer of `GET /v1/router/risks`. */
+export const MOVE_RISKS_RESPONSE = responseSchema(
+  "What a change of primary would empty, and what keeps all sessions of a database from moving",
+  {
+    unlogged: described(
+      v.array(v.object({
+        database: v.string(),
+        relation: v.string(),
+        bytes: UINT,
+        cache: described(
+          v.boolean(),
+          "Whether pgraft.unlogged_caches names it",
+        ),
+      })),
+      "The unlogged relations that have content, the largest first",
+    ),
+    obstacles: v.array(v.object({
+      database: v.string(),
+      reason: v.string(),
+      text: described(v.string(), 'It continues the words "a session that"'),
+    })),
+    unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
+    next: described(
+      v.nullable(v.string()),
+      "The first database for which no time was left; ask again with it as from",
+    ),
+  },
+);
+
+const SAMPLE = v.object({
+  at_ms: v.number(),
+  writes: described(MEASURED, "Transactions that write, per second"),
+  commit_ms: described(
+    MEASURED,
+    "The time for a small commit, with the wait for standbys",
+  ),
+  lag_bytes: described(
+    MEASURED,
+    "How far the slowest standby's replay is behind",
+  ),
+  sessions: described(MEASURED, "The clients' sessions on all members"),
+});
+/** The cluster at one moment. A value is null if it could not be measured. */
+export type ChartSampleJson = JsonOf<typeof SAMPLE>;
+
+export const CHARTS_RESPONSE = responseSchema(
+  "The last hour, with a sample every five seconds",
+  { samples: described(v.array(SAMPLE), "Oldest first") },
+);
+
+const TROUBLE = v.object({
+  kind: v.string(),
+  severity: described(
+    v.picklist(["problem", "warning", "notice"]),
+    "A notice asks for nothing",
+  ),
+  member_id: described(v.nullable(UINT), "Null for the whole cluster"),
+  title: described(v.string(), 'It can follow the words "Writable, but"'),
+  text: v.string(),
+  command: described(v.string(), "What mends it, or finds its cause"),
+  since_ms: described(
+    v.number(),
+    "When it began; if that is unknown, when this node first saw it",
+  ),
+});
+/** Something that is wrong, or worth knowing. */
+export type TroubleJson = JsonOf<typeof TROUBLE>;
+
+const MEMBER = v.object({
+  id: UINT,
+  version: described(v.string(), "Of pgraft"),
+  answers: described(v.boolean(), "Whether this node hears its pgraft"),
+  sessions: v.nullable(UINT),
+  connection_limit: v.nullable(UINT),
+  disks: v.array(
+    v.object({ path: v.string(), free_bytes: UINT, size_bytes: UINT }),
+  ),
+  router: described(
+    v.nullable(v.object({
+      waiting: described(UINT, "Clients that wait for a primary"),
+      read_write: UINT,
+      read_only: v.array(v.object({ node: UINT, count: UINT })),
+    })),
+    "Its sessions; null without a router",
+  ),
+});
+/** A member's last measurements. */
+export type MemberVitalsJson = JsonOf<typeof MEMBER>;
+
+export const OVERVIEW_RESPONSE = responseSchema(
+  "All that the page's first screen shows",
+  {
+    node: described(UINT, "The node that answers"),
+    at_ms: v.number(),
+    right: described(
+      v.picklist(["read", "operate", "administer", "keys", "route"]),
+      "The caller's right",
+    ),
+    summary: v.object({
+      level: described(
+        v.picklist(["ok", "warning", "down"]),
+        "With a warning, clients can still write",
+      ),
+      text: v.string(),
+      detail: v.string(),
+    }),
+    troubles: described(v.array(TROUBLE), "The worst first"),
+    cluster: v.object(CLUSTER_RESPONSE.entries),
+    members: v.array(MEMBER),
+    origins: described(
+      v.array(v.string()),
+      "The members' APIs, as a browser can call them",
+    ),
+    change: described(
+      v.nullable(HISTORY_RECORD_SCHEMA),
+      "The newest change of primary, also while it is under way",
+    ),
+    sample: described(v.nullable(SAMPLE), "The newest sample of the charts"),
+  },
+);
+/** The page's first screen. */
+export type OverviewJson = JsonOf<typeof OVERVIEW_RESPONSE>;
+
+export const USERS_RESPONSE = responseSchema(
+  "The roles that may log in, without those of pgraft",
+  {
+    users: v.array(
+      v.object({
+        name: v.string(),
+        superuser: v.boolean(),
+        createdb: v.boolean(),
+        has_password: v.boolean(),
+        member_of: v.array(v.string()),
+      }),
+    ),
+  },
+);
+/** The users of PostgreSQL. */
+export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
+
+export const DATABASES_RESPONSE = responseSchema(
+  "The databases, without templates",
+  {
+    databases: v.array(
+      v.object({
+        name: v.string(),
+        owner: v.string(),
+        encoding: v.string(),
+        collation: v.string(),
+        sessions: UINT,
+      }),
+    ),
+  },
+);
+/** The databases of PostgreSQL. */
+export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
+
+export const CATALOG_CHANGED_RESPONSE = responseSchema(
+  "The change is committed under the sync rule",
+  { name: v.string() },
+);
+
+export const LOCAL_LOGIN_RESPONSE = responseSchema(
+  "How root and the node's OS user log in on this machine",
+  {
+    id: UINT,
+    socket_directory: v.nullable(v.string()),
+    superuser: v.string(),
+  },
+);
+
+export const DRILL_RESPONSE = responseSchema(
+  "The failover that followed the crash",
+  {
+    ...NEW_PRIMARY_RESPONSE.entries,
+    crashed: UINT,
+    acknowledged_lsn: described(
+      v.string(),
+      "A commit that was acknowledged just before the crash",
+    ),
+  },
+);

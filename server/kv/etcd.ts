@@ -1,0 +1,543 @@
+import type { MemberStatus } from "../../raft/mod.ts";
+import { type NodeContext, raftStatus } from "../context.ts";
+import {
+  defineRoute,
+  jsonAnswers,
+  respondWith,
+  type RouteBody,
+} from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type {
+  ResponseSpecs,
+  Route,
+  RouteCall,
+  RouteResponse,
+} from "../platform/http/route.ts";
+import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./apply.ts";
+import {
+  BOOLEAN_FIELD,
+  BYTES_FIELD,
+  enumField,
+  etcdBody,
+  type EtcdField,
+  type EtcdFields,
+  etcdProblem,
+  type EtcdValues,
+  INTEGER_FIELD,
+  KEY_FIELD,
+  keyRangeOf,
+  listField,
+  objectField,
+  optionalField,
+  UNSIGNED_FIELD,
+  unsupportedField,
+} from "./etcd_body.ts";
+import type { KvListing } from "./machine.ts";
+import type { KvComparison, KvRange, KvRelation, KvStep } from "./operation.ts";
+import type { KvRecord, KvStepResult } from "./result.ts";
+import {
+  commitKvOperation,
+  readWithConsistency,
+  requireKeys,
+} from "./routes.ts";
+import {
+  ETCD_DELETE_RESPONSE,
+  ETCD_MEMBERS_RESPONSE,
+  ETCD_PUT_RESPONSE,
+  ETCD_RANGE_RESPONSE,
+  ETCD_STATUS_RESPONSE,
+  ETCD_TXN_RESPONSE,
+  type EtcdHeaderJson,
+  type EtcdMemberJson,
+  type EtcdRecordJson,
+  type EtcdStepJson,
+} from "./schemas.ts";
+
+/** The maximum number of keys that a range returns, and the default limit. */
+const MAX_RANGE = 10_000;
+/** The fields of a deletion. */
+const ETCD_DELETE_FIELDS = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+};
+
+/** The fields of a put. */
+const ETCD_PUT_FIELDS = {
+  key: KEY_FIELD,
+  value: BYTES_FIELD,
+  lease: UNSIGNED_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+  ignore_value: unsupportedField(false),
+  ignore_lease: unsupportedField(false),
+};
+/** The fields of a range. */
+const ETCD_RANGE_FIELDS = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  limit: INTEGER_FIELD,
+  revision: INTEGER_FIELD,
+  serializable: BOOLEAN_FIELD,
+  keys_only: BOOLEAN_FIELD,
+  count_only: BOOLEAN_FIELD,
+  sort_order: unsupportedField("NONE", "ASCEND", 0, 1),
+  sort_target: unsupportedField("KEY", 0),
+  min_mod_revision: unsupportedField(0, "0"),
+  max_mod_revision: unsupportedField(0, "0"),
+  min_create_revision: unsupportedField(0, "0"),
+  max_create_revision: unsupportedField(0, "0"),
+};
+
+/** An etcd-compatible route. */
+interface EtcdRoute<F extends EtcdFields> {
+  readonly path: string;
+  readonly access: Route["access"];
+  readonly isData?: boolean;
+  readonly isForKeys?: boolean;
+  readonly summary: string;
+  readonly fields: F;
+  readonly answers: ResponseSpecs;
+  readonly handle: (
+    context: NodeContext,
+    body: EtcdValues<F>,
+    call: RouteCall,
+  ) => Promise<RouteResponse> | RouteResponse;
+}
+
+/** Creates a route that follows the conventions of etcd's gateway. */
+export function etcdRoute<F extends EtcdFields>(
+  context: NodeContext,
+  { fields, handle, ...rest }: EtcdRoute<F>,
+): Route {
+  const body: RouteBody<EtcdValues<F>> = etcdBody(fields);
+  return defineRoute({
+    ...rest,
+    method: "POST",
+    anyContentType: true,
+    body,
+    handle: ({ body }, call) => handle(context, body, call),
+  });
+}
+
+/**
+ * Etcd's JSON routes, so that programs written for its gateway run unchanged. As in etcd, responses omit zero, empty
+ * and false fields.
+ */
+export function etcdRoutes(context: NodeContext): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/kv/put",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "Set a key, as etcd does",
+      fields: ETCD_PUT_FIELDS,
+      answers: jsonAnswers(ETCD_PUT_RESPONSE),
+      handle: put,
+    }),
+    etcdRoute(context, {
+      path: "/v3/kv/range",
+      access: "read",
+      isForKeys: true,
+      summary: "Read keys, as etcd does",
+      fields: ETCD_RANGE_FIELDS,
+      answers: jsonAnswers(ETCD_RANGE_RESPONSE),
+      handle: range,
+    }),
+    etcdRoute(context, {
+      path: "/v3/kv/deleterange",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "Delete keys, as etcd does",
+      fields: ETCD_DELETE_FIELDS,
+      answers: jsonAnswers(ETCD_DELETE_RESPONSE),
+      handle: remove,
+    }),
+    etcdRoute(context, {
+      path: "/v3/maintenance/status",
+      access: "read",
+      summary: "The member's state",
+      fields: {},
+      answers: jsonAnswers(ETCD_STATUS_RESPONSE),
+      handle: status,
+    }),
+  ];
+}
+
+async function put(
+  context: NodeContext,
+  { key, value, lease, prev_kv: withPrevious }: EtcdValues<
+    typeof ETCD_PUT_FIELDS
+  >,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "put",
+    key,
+    value,
+    returnPrevious: withPrevious,
+    lease,
+    atMs: Date.now(),
+  });
+  const header = etcdHeader(context, result.revision);
+  const previous = result.type === "put" ? result.previous : null;
+  if (!previous) return respondWith(ETCD_PUT_RESPONSE, { header });
+  return respondWith(ETCD_PUT_RESPONSE, {
+    header,
+    prev_kv: recordToEtcd(previous),
+  });
+}
+
+async function range(
+  context: NodeContext,
+  body: EtcdValues<typeof ETCD_RANGE_FIELDS>,
+  { identity }: RouteCall,
+): Promise<RouteResponse> {
+  const range = keyRangeOf(body);
+  requireKeys(identity, range);
+  const { count_only: countOnly, keys_only: keysOnly } = body;
+  const { kv } = context.machine;
+  const limit = rangeLimitOf(body);
+  const answer = await readWithConsistency(context, body.serializable, () => ({
+    listing: body.revision > 0
+      ? listAtRevision(context, range, body.revision, limit)
+      : listRange(context, range, limit),
+    revision: kv.revision(),
+  }));
+  const { records, count, more } = answer.listing;
+  const header = etcdHeader(context, answer.revision);
+  const kvs = records.map((record) => recordToEtcd(record, keysOnly));
+  return respondWith(ETCD_RANGE_RESPONSE, {
+    header,
+    ...(kvs.length > 0 ? { kvs } : {}),
+    ...(more && !countOnly ? { more } : {}),
+    ...(count > 0 ? { count: String(count) } : {}),
+  });
+}
+
+/** How many keys a range returns. As in etcd, a limit of 0 or less counts as unset. */
+function rangeLimitOf(
+  { limit, count_only: countOnly }: Pick<
+    EtcdValues<typeof ETCD_RANGE_FIELDS>,
+    "limit" | "count_only"
+  >,
+): number {
+  if (countOnly) return 0;
+  return limit > 0 ? Math.min(limit, MAX_RANGE) : MAX_RANGE;
+}
+
+/** Reads a range at a revision. Throws if the revision is in the future or compacted. */
+function listAtRevision(
+  { machine: { kv } }: NodeContext,
+  range: KvRange,
+  revision: number,
+  limit: number,
+): KvListing {
+  if (revision > kv.revision()) throw etcdProblem(REVISION_IN_FUTURE);
+  const listing = kv.listAt(range, revision, { limit });
+  if (listing) return listing;
+  throw etcdProblem(REVISION_COMPACTED);
+}
+
+function listRange(
+  { machine: { kv } }: NodeContext,
+  range: KvRange,
+  limit: number,
+): KvListing {
+  if (range.rangeEnd !== "") return kv.list(range, { limit });
+  const record = kv.get(range.key);
+  const records = record && limit > 0 ? [record] : [];
+  return { records, count: record ? 1 : 0, more: false };
+}
+
+async function remove(
+  context: NodeContext,
+  body: EtcdValues<typeof ETCD_DELETE_FIELDS>,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const withPrevious = body.prev_kv;
+  const result = await commitKvOperation(context, call, {
+    type: "delete",
+    ...keyRangeOf(body),
+    returnPrevious: withPrevious,
+  });
+  const header = etcdHeader(context, result.revision);
+  if (result.type !== "delete" || result.deleted === 0) {
+    return respondWith(ETCD_DELETE_RESPONSE, { header });
+  }
+  const { deleted, previous } = result;
+  return respondWith(ETCD_DELETE_RESPONSE, {
+    header,
+    deleted: String(deleted),
+    ...(withPrevious
+      ? { prev_kvs: previous.map((record) => recordToEtcd(record)) }
+      : {}),
+  });
+}
+
+function status(context: NodeContext): RouteResponse {
+  const raft = raftStatus(context);
+  const size = String(context.machine.kv.sizeBytes());
+  const isLearner = raft.members.some(({ id, role }) =>
+    id === context.id && role === "learner"
+  );
+  return respondWith(ETCD_STATUS_RESPONSE, {
+    header: etcdHeader(context, context.machine.kv.revision()),
+    version: context.version,
+    dbSize: size,
+    leader: String(raft.leaderId),
+    raftIndex: String(raft.commitIndex),
+    raftTerm: String(raft.term),
+    raftAppliedIndex: String(raft.appliedIndex),
+    dbSizeInUse: size,
+    ...(isLearner ? { isLearner } : {}),
+  });
+}
+
+/** The `header` field of every etcd response. */
+export function etcdHeader(
+  context: NodeContext,
+  revision: number,
+): EtcdHeaderJson {
+  return {
+    cluster_id: context.clusterNumber,
+    member_id: String(context.id),
+    revision: String(revision),
+    raft_term: String(context.raft.term()),
+  };
+}
+
+/** A record in etcd's JSON. */
+export function recordToEtcd(
+  record: KvRecord,
+  keysOnly = false,
+): EtcdRecordJson {
+  return {
+    key: btoa(record.key),
+    create_revision: String(record.createRevision),
+    mod_revision: String(record.modRevision),
+    version: String(record.version),
+    ...(record.lease === 0 ? {} : { lease: String(record.lease) }),
+    ...(keysOnly || record.value === "" ? {} : { value: btoa(record.value) }),
+  };
+}
+
+const COMPARE = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  result: enumField("EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
+  target: enumField("VERSION", "CREATE", "MOD", "VALUE"),
+  version: UNSIGNED_FIELD,
+  create_revision: UNSIGNED_FIELD,
+  mod_revision: UNSIGNED_FIELD,
+  value: BYTES_FIELD,
+};
+const STEP = {
+  request_put: optionalField(objectField(ETCD_PUT_FIELDS)),
+  request_range: optionalField(
+    objectField({ ...ETCD_RANGE_FIELDS, revision: unsupportedField(0, "0") }),
+  ),
+  request_delete_range: optionalField(objectField(ETCD_DELETE_FIELDS)),
+  request_txn: nestedTransactionField(),
+};
+const TRANSACTION = {
+  compare: listField(objectField(COMPARE)),
+  success: listField(objectField(STEP)),
+  failure: listField(objectField(STEP)),
+};
+
+type Step = EtcdValues<typeof STEP>;
+type TransactionBody = EtcdValues<typeof TRANSACTION>;
+
+const RELATIONS: Readonly<
+  Record<EtcdValues<typeof COMPARE>["result"], KvRelation>
+> = {
+  EQUAL: "equal",
+  GREATER: "greater",
+  LESS: "less",
+  NOT_EQUAL: "not_equal",
+};
+
+/** Etcd's transaction route. */
+export function etcdTransactionRoutes(context: NodeContext): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/kv/txn",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "Run a transaction, as etcd does",
+      fields: TRANSACTION,
+      answers: jsonAnswers(ETCD_TXN_RESPONSE),
+      handle: transact,
+    }),
+  ];
+}
+
+function nestedTransactionField(): EtcdField<null> {
+  return {
+    schema: { type: "null" },
+    read(name, value): null {
+      if (value === undefined || value === null) return null;
+      throw new Problem(
+        "bad_request",
+        `${name}: nested transactions are not supported; list their steps instead`,
+      );
+    },
+  };
+}
+
+async function transact(
+  context: NodeContext,
+  body: TransactionBody,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "transaction",
+    comparisons: body.compare.map(comparisonOf),
+    success: body.success.map((step, at) => stepOf(step, `success[${at}]`)),
+    failure: body.failure.map((step, at) => stepOf(step, `failure[${at}]`)),
+    atMs: Date.now(),
+  });
+  const header = etcdHeader(context, result.revision);
+  if (result.type !== "transaction") {
+    return respondWith(ETCD_TXN_RESPONSE, { header });
+  }
+  const { succeeded, answers } = result;
+  const steps = succeeded ? body.success : body.failure;
+  const responses = answers.map((answer, at) =>
+    responseOf(answer, steps[at] ?? null)
+  );
+  return respondWith(ETCD_TXN_RESPONSE, {
+    header,
+    ...(succeeded ? { succeeded } : {}),
+    ...(responses.length > 0 ? { responses } : {}),
+  });
+}
+
+function comparisonOf(compare: EtcdValues<typeof COMPARE>): KvComparison {
+  const { target } = compare;
+  return {
+    ...keyRangeOf(compare),
+    relation: RELATIONS[compare.result],
+    operand: target === "VALUE"
+      ? { type: "value", value: compare.value }
+      : numberOperand(compare, target),
+  };
+}
+
+function numberOperand(
+  compare: EtcdValues<typeof COMPARE>,
+  target: "VERSION" | "CREATE" | "MOD",
+): KvComparison["operand"] {
+  switch (target) {
+    case "VERSION":
+      return { type: "version", number: compare.version };
+    case "CREATE":
+      return {
+        type: "create_revision",
+        number: compare.create_revision,
+      };
+    case "MOD":
+      return { type: "mod_revision", number: compare.mod_revision };
+  }
+}
+
+function stepOf(step: Step, name: string): KvStep {
+  const { request_put: put, request_range: range } = step;
+  const { request_delete_range: remove } = step;
+  if ([put, range, remove].filter((one) => one !== null).length > 1) {
+    throw new Problem("bad_request", `${name}: send one request`);
+  }
+  if (put) {
+    const { key, value, lease, prev_kv: returnPrevious } = put;
+    return { type: "put", key, value, returnPrevious, lease };
+  }
+  if (range) {
+    return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
+  }
+  if (remove) {
+    const returnPrevious = remove.prev_kv;
+    return { type: "delete", ...keyRangeOf(remove), returnPrevious };
+  }
+  throw new Problem(
+    "bad_request",
+    `${name}: send request_put, request_range or request_delete_range`,
+  );
+}
+
+function responseOf(
+  answer: KvStepResult,
+  step: Step | null,
+): EtcdStepJson {
+  const header = { revision: String(answer.revision) };
+  switch (answer.type) {
+    case "put": {
+      const { previous } = answer;
+      const previousKv = previous ? { prev_kv: recordToEtcd(previous) } : {};
+      return { response_put: { header, ...previousKv } };
+    }
+    case "delete":
+      return {
+        response_delete_range: {
+          header,
+          ...(answer.deleted > 0 ? { deleted: String(answer.deleted) } : {}),
+          ...(answer.previous.length > 0
+            ? { prev_kvs: answer.previous.map((one) => recordToEtcd(one)) }
+            : {}),
+        },
+      };
+    case "range": {
+      const { records, count } = answer;
+      const asked = step?.request_range;
+      const kvs = records.map((one) => recordToEtcd(one, asked?.keys_only));
+      const more = records.length < count && !asked?.count_only;
+      return {
+        response_range: {
+          header,
+          ...(kvs.length > 0 ? { kvs } : {}),
+          ...(more ? { more } : {}),
+          ...(count > 0 ? { count: String(count) } : {}),
+        },
+      };
+    }
+  }
+}
+
+/** Etcd's routes about members. */
+export function etcdMemberRoutes(context: NodeContext): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/cluster/member/list",
+      access: "read",
+      summary: "The members, as etcd lists them",
+      fields: {},
+      answers: jsonAnswers(ETCD_MEMBERS_RESPONSE),
+      handle: listMembers,
+    }),
+  ];
+}
+
+function listMembers(context: NodeContext): RouteResponse {
+  const { members } = raftStatus(context);
+  return respondWith(ETCD_MEMBERS_RESPONSE, {
+    header: etcdHeader(context, context.machine.kv.revision()),
+    members: members.map((member) => memberToEtcd(context, member)),
+  });
+}
+
+/** As in etcd, a member that has not started yet has no name and no client URL. */
+function memberToEtcd(
+  { machine, schemes }: NodeContext,
+  { id, address, role }: MemberStatus,
+): EtcdMemberJson {
+  const info = machine.members().get(id);
+  return {
+    ID: String(id),
+    ...(info ? { name: info.name } : {}),
+    peerURLs: [`${schemes.peers}://${address}`],
+    ...(info ? { clientURLs: [`${schemes.api}://${info.api}`] } : {}),
+    ...(role === "learner" ? { isLearner: true } : {}),
+  };
+}

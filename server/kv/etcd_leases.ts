@@ -1,0 +1,242 @@
+import { createHash } from "node:crypto";
+import { type NodeContext, proposeForCall } from "../context.ts";
+import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type {
+  Route,
+  RouteCall,
+  RouteResponse,
+} from "../platform/http/route.ts";
+import { etcdHeader, etcdRoute } from "./etcd.ts";
+import {
+  BOOLEAN_FIELD,
+  etcdProblem,
+  UNSIGNED_FIELD,
+  unsupportedField,
+} from "./etcd_body.ts";
+import { encodeKvOperation, type KvOperation } from "./operation.ts";
+import { decodeKvResult } from "./result.ts";
+import {
+  commitKvOperation,
+  readWithConsistency,
+  requireLease,
+} from "./routes.ts";
+import {
+  ETCD_DONE_RESPONSE,
+  ETCD_GRANT_RESPONSE,
+  ETCD_KEEP_ALIVE_RESPONSE,
+  ETCD_LEASES_RESPONSE,
+  ETCD_TTL_RESPONSE,
+} from "./schemas.ts";
+
+/** The shortest time to live; etcd rounds up, too. */
+const MIN_TTL_SECONDS = 1;
+const ID_BYTES = 6;
+const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
+
+const ID = { ID: UNSIGNED_FIELD };
+
+/** Etcd's lease and compaction routes. */
+export function etcdLeaseRoutes(context: NodeContext): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/lease/grant",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "Make a lease, as etcd does",
+      fields: { TTL: UNSIGNED_FIELD, ...ID },
+      answers: jsonAnswers(ETCD_GRANT_RESPONSE),
+      handle: (context, { TTL, ID }, call) => grant(context, TTL, ID, call),
+    }),
+    etcdRoute(context, {
+      path: "/v3/lease/revoke",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "End a lease and its keys, as etcd does",
+      fields: ID,
+      answers: jsonAnswers(ETCD_DONE_RESPONSE),
+      handle: (context, { ID }, call) => revoke(context, ID, call),
+    }),
+    etcdRoute(context, {
+      path: "/v3/lease/keepalive",
+      access: "operate",
+      isForKeys: true,
+      isData: true,
+      summary: "Renew a lease, as etcd does",
+      fields: ID,
+      answers: jsonAnswers(ETCD_KEEP_ALIVE_RESPONSE),
+      handle: (context, { ID }, call) => keepAlive(context, ID, call),
+    }),
+    ...readRoutes(context),
+    etcdRoute(context, {
+      path: "/v3/kv/compaction",
+      access: "operate",
+      summary: "Compact the history up to a revision, as etcd does",
+      // Compaction takes effect at once, so `physical` has nothing to wait for.
+      fields: {
+        revision: UNSIGNED_FIELD,
+        physical: unsupportedField(false, true),
+      },
+      answers: jsonAnswers(ETCD_DONE_RESPONSE),
+      handle: (context, { revision }, call) => compact(context, revision, call),
+    }),
+  ];
+}
+
+function readRoutes(context: NodeContext): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/lease/timetolive",
+      access: "read",
+      isForKeys: true,
+      summary: "The remaining TTL of a lease, as in etcd",
+      fields: { ...ID, keys: BOOLEAN_FIELD },
+      answers: jsonAnswers(ETCD_TTL_RESPONSE),
+      handle: (context, { ID, keys }, call) =>
+        timeToLive(context, ID, keys, call),
+    }),
+    etcdRoute(context, {
+      path: "/v3/lease/leases",
+      access: "read",
+      summary: "All leases, as etcd lists them",
+      fields: {},
+      answers: jsonAnswers(ETCD_LEASES_RESPONSE),
+      handle: list,
+    }),
+  ];
+}
+
+async function grant(
+  context: NodeContext,
+  ttlSeconds: number,
+  wanted: number,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const seconds = Math.max(ttlSeconds, MIN_TTL_SECONDS);
+  const id = wanted === 0 ? leaseIdFor(call) : wanted;
+  const ttlMs = seconds * 1000;
+  if (!Number.isSafeInteger(ttlMs)) {
+    throw etcdProblem("etcdserver: too large lease TTL");
+  }
+  const operation: KvOperation = { type: "lease_grant", id, ttlMs };
+  const { revision } = await commitKvOperation(context, call, operation);
+  const header = etcdHeader(context, revision);
+  return respondWith(ETCD_GRANT_RESPONSE, {
+    header,
+    ID: String(id),
+    TTL: String(seconds),
+  });
+}
+
+/** A retry gets the first attempt's result, so the same Idempotency-Key must lead to the same ID. */
+function leaseIdFor({ end }: RouteCall): number {
+  const seed = end.key() ?? crypto.randomUUID();
+  const bytes = createHash("sha256").update(seed).digest().subarray(
+    0,
+    ID_BYTES,
+  );
+  return 1 + bytes.reduce((number, byte) => number * 256 + byte, 0);
+}
+
+async function revoke(
+  context: NodeContext,
+  id: number,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "lease_revoke",
+    id,
+  });
+  return respondWith(ETCD_DONE_RESPONSE, {
+    header: etcdHeader(context, result.revision),
+  });
+}
+
+/** As in etcd, an expired lease is not an error: the response just has no TTL. */
+async function keepAlive(
+  context: NodeContext,
+  id: number,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  requireLease(context, call.identity, id);
+  const data = encodeKvOperation({ type: "lease_renew", id });
+  const result = decodeKvResult(
+    await proposeForCall(context, call, "kv", data),
+  );
+  if (result.type === "refused" && result.message !== LEASE_NOT_FOUND) {
+    throw new Problem("bad_request", result.message);
+  }
+  const { revision, ttlMs } = result.type === "lease"
+    ? result
+    : { revision: context.machine.kv.revision(), ttlMs: 0 };
+  const header = etcdHeader(context, revision);
+  const ttl = ttlMs === 0 ? {} : { TTL: String(ttlMs / 1000) };
+  return respondWith(ETCD_KEEP_ALIVE_RESPONSE, {
+    result: { header, ID: String(id), ...ttl },
+  });
+}
+
+async function timeToLive(
+  context: NodeContext,
+  id: number,
+  withKeys: boolean,
+  { identity }: RouteCall,
+): Promise<RouteResponse> {
+  const { kv } = context.machine;
+  const { lease, revision, remainingMs } = await readWithConsistency(
+    context,
+    false,
+    () => ({
+      lease: kv.lease(id),
+      revision: kv.revision(),
+      remainingMs: kv.remainingMs(id),
+    }),
+  );
+  const header = etcdHeader(context, revision);
+  if (!lease) {
+    return respondWith(ETCD_TTL_RESPONSE, {
+      header,
+      ID: String(id),
+      TTL: "-1",
+    });
+  }
+  requireLease(context, identity, id);
+  const keys = withKeys ? [...lease.keys].sort() : [];
+  return respondWith(ETCD_TTL_RESPONSE, {
+    header,
+    ID: String(id),
+    TTL: String(Math.floor(remainingMs / 1000)),
+    grantedTTL: String(lease.ttlMs / 1000),
+    ...(keys.length > 0 ? { keys: keys.map((key) => btoa(key)) } : {}),
+  });
+}
+
+async function list(context: NodeContext): Promise<RouteResponse> {
+  const { kv } = context.machine;
+  const { ids, revision } = await readWithConsistency(context, false, () => ({
+    ids: kv.leaseIds(),
+    revision: kv.revision(),
+  }));
+  const header = etcdHeader(context, revision);
+  const leases = ids.map((id) => ({ ID: String(id) }));
+  return respondWith(ETCD_LEASES_RESPONSE, {
+    header,
+    ...(leases.length > 0 ? { leases } : {}),
+  });
+}
+
+async function compact(
+  context: NodeContext,
+  revision: number,
+  call: RouteCall,
+): Promise<RouteResponse> {
+  const result = await commitKvOperation(context, call, {
+    type: "compact",
+    revision,
+  });
+  return respondWith(ETCD_DONE_RESPONSE, {
+    header: etcdHeader(context, result.revision),
+  });
+}

@@ -1,0 +1,156 @@
+import type { NodeContext } from "../context.ts";
+import { jsonAnswers } from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { Route, RouteResponse } from "../platform/http/route.ts";
+import { REVISION_COMPACTED } from "./apply.ts";
+import { etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
+import {
+  BOOLEAN_FIELD,
+  BYTES_FIELD,
+  enumField,
+  type EtcdField,
+  type EtcdValues,
+  INTEGER_FIELD,
+  KEY_FIELD,
+  keyRangeOf,
+  listField,
+  objectField,
+  optionalField,
+  unsupportedField,
+} from "./etcd_body.ts";
+import type { KvRevision } from "./machine.ts";
+import { requireKeys } from "./routes.ts";
+import {
+  ETCD_WATCH_RESPONSE,
+  type EtcdEventJson,
+  type EtcdWatchJson,
+} from "./schemas.ts";
+import type { KvChange } from "./store.ts";
+import {
+  resolveWatchStart,
+  type WatchEnd,
+  type WatchFormat,
+  type WatchHub,
+} from "./watch.ts";
+
+const CREATE = {
+  key: KEY_FIELD,
+  range_end: BYTES_FIELD,
+  start_revision: INTEGER_FIELD,
+  progress_notify: BOOLEAN_FIELD,
+  prev_kv: BOOLEAN_FIELD,
+  watch_id: INTEGER_FIELD,
+  filters: listField(enumField("NOPUT", "NODELETE")),
+  fragment: unsupportedField(false),
+};
+const WATCH = {
+  create_request: requiredField(optionalField(objectField(CREATE))),
+};
+type CreateRequest = EtcdValues<typeof CREATE>;
+
+/** Etcd's route that watches keys. */
+export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
+  return [
+    etcdRoute(context, {
+      path: "/v3/watch",
+      access: "read",
+      isForKeys: true,
+      summary: "Watch keys, as etcd does: a line of JSON for each revision",
+      fields: WATCH,
+      answers: jsonAnswers(ETCD_WATCH_RESPONSE),
+      handle: (context, { create_request: create }, { request, identity }) => {
+        requireKeys(identity, keyRangeOf(create));
+        return watch(context, hub, create, request);
+      },
+    }),
+  ];
+}
+
+function requiredField<T>(field: EtcdField<T | null>): EtcdField<T> {
+  return {
+    schema: field.schema,
+    required: true,
+    read(name, value): T {
+      const read = field.read(name, value);
+      if (read !== null) return read;
+      throw new Problem("bad_request", `${name}: send what to watch`);
+    },
+  };
+}
+
+async function watch(
+  context: NodeContext,
+  hub: WatchHub,
+  create: CreateRequest,
+  request: Pick<Request, "signal">,
+): Promise<RouteResponse> {
+  const { start_revision: from } = create;
+  const start = await resolveWatchStart(context, from > 0 ? from - 1 : null);
+  const stream = hub.watch({
+    ...keyRangeOf(create),
+    // As in etcd, a compacted revision is reported inside the stream.
+    after: start.kind === "after" ? start.after : from - 1,
+    format: etcdFormat(context, create),
+    signal: request.signal,
+  });
+  return {
+    status: 200,
+    contentType: "application/json",
+    text: "",
+    stream: stream.pipeThrough(new TextEncoderStream()),
+  };
+}
+
+function etcdFormat(
+  context: NodeContext,
+  create: CreateRequest,
+): WatchFormat<string> {
+  const { watch_id: id } = create;
+  const line = (
+    revision: number,
+    result: EtcdWatchJson,
+  ): string => {
+    const header = etcdHeader(context, revision);
+    const watchId = id === 0 ? {} : { watch_id: String(id) };
+    return `${JSON.stringify({ result: { header, ...watchId, ...result } })}\n`;
+  };
+  return {
+    started: () => line(context.machine.kv.revision(), { created: true }),
+    progress: (through) => create.progress_notify ? line(through, {}) : null,
+    revision: (one) => {
+      const events = eventsOf(one, create);
+      return events.length === 0 ? null : line(one.revision, { events });
+    },
+    ended: (end) =>
+      line(context.machine.kv.revision(), {
+        canceled: true,
+        ...cancelFieldsOf(end),
+      }),
+  };
+}
+
+function eventsOf(
+  { changes }: KvRevision,
+  { filters, prev_kv: withPrevious }: CreateRequest,
+): EtcdEventJson[] {
+  const isWanted = ({ after }: KvChange): boolean =>
+    !filters.includes(after.version === 0 ? "NODELETE" : "NOPUT");
+  return changes.filter(isWanted).map(({ after, before }) => {
+    const previous = withPrevious && before
+      ? { prev_kv: recordToEtcd(before) }
+      : {};
+    if (after.version > 0) return { kv: recordToEtcd(after), ...previous };
+    const mod_revision = String(after.modRevision);
+    const kv = { key: btoa(after.key), mod_revision };
+    return { type: "DELETE", kv, ...previous };
+  });
+}
+
+function cancelFieldsOf(end: WatchEnd): EtcdWatchJson {
+  return end.kind === "compacted"
+    ? {
+      compact_revision: String(end.oldest),
+      cancel_reason: REVISION_COMPACTED,
+    }
+    : { cancel_reason: "etcdserver: server stopped" };
+}

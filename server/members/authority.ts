@@ -1,0 +1,372 @@
+import { Buffer } from "node:buffer";
+import {
+  createECDH,
+  createHash,
+  createPrivateKey,
+  createPublicKey,
+  generateKeyPairSync,
+  randomBytes,
+  scryptSync,
+  sign,
+  X509Certificate,
+} from "node:crypto";
+import { ipBytes, present } from "../../base/mod.ts";
+
+/** The curve of all keys: P-256, which every TLS library takes. */
+export const KEY_CURVE = "prime256v1";
+const POINT_BYTES = 65;
+const SCALAR_BYTES = 32;
+const SERIAL_BYTES = 16;
+const SUBJECT_POSITION = 5;
+const LIFETIME_MS = 3650 * 86_400_000;
+/** A clock that is behind must not cut a member off. */
+const VALID_FROM = new Date(0);
+/** RFC 5280's date for "does not expire". */
+const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
+/** The end of a secret that has replaced the founders': the private key of the authority. */
+const CARRIED_KEY = /\.ca\.([0-9a-f]{64})$/;
+const LONG_LENGTH = 0x80;
+/** RFC 5280 writes earlier years with two digits. */
+const FIRST_LONG_YEAR = 2050;
+
+/** The cluster's certificate authority. */
+export interface ClusterAuthority {
+  readonly certificate: X509Certificate;
+  /** The private key, PEM. */
+  readonly key: string;
+}
+
+/** What a node's certificate certifies. */
+interface CertifiedNode {
+  readonly name: string;
+  /** Host names and IP addresses. */
+  readonly hosts: readonly string[];
+  /** The node's private key, PEM. */
+  readonly key: string;
+}
+
+/** Object identifiers, encoded. */
+const OID = {
+  ecdsaWithSha256: "2a8648ce3d040302",
+  commonName: "550403",
+  subjectKeyId: "551d0e",
+  keyUsage: "551d0f",
+  subjectAltName: "551d11",
+  basicConstraints: "551d13",
+  nameConstraints: "551d1e",
+  authorityKeyId: "551d23",
+  extendedKeyUsage: "551d25",
+  serverAuth: "2b06010505070301",
+  clientAuth: "2b06010505070302",
+} as const;
+
+/** The ASN.1 tags that a certificate needs. */
+const DER_TAG = {
+  boolean: 0x01,
+  integer: 0x02,
+  bits: 0x03,
+  octets: 0x04,
+  oid: 0x06,
+  text: 0x0c,
+  utcTime: 0x17,
+  generalizedTime: 0x18,
+  sequence: 0x30,
+  set: 0x31,
+  keyId: 0x80,
+  dnsName: 0x82,
+  ipAddress: 0x87,
+  version: 0xa0,
+  permitted: 0xa0,
+  extensions: 0xa3,
+} as const;
+
+const TRUE = der(DER_TAG.boolean, Uint8Array.of(0xff));
+const SIGNS_CERTIFICATES = der(DER_TAG.bits, Uint8Array.of(1, 0x06));
+const SIGNS_DATA = der(DER_TAG.bits, Uint8Array.of(7, 0x80));
+const NO_FURTHER_AUTHORITY = der(DER_TAG.integer, Uint8Array.of(0));
+const VERSION_3 = der(DER_TAG.version, der(DER_TAG.integer, Uint8Array.of(2)));
+
+function sequence(...parts: Uint8Array[]): Buffer {
+  return der(DER_TAG.sequence, ...parts);
+}
+
+function oid(name: keyof typeof OID): Buffer {
+  return der(DER_TAG.oid, Uint8Array.fromHex(OID[name]));
+}
+
+function extension(name: keyof typeof OID, value: Buffer): Buffer {
+  const isCritical = name.endsWith("Constraints") || name === "keyUsage";
+  return sequence(
+    oid(name),
+    ...isCritical ? [TRUE] : [],
+    der(DER_TAG.octets, value),
+  );
+}
+
+function commonName(name: string): Buffer {
+  return sequence(
+    der(
+      DER_TAG.set,
+      sequence(oid("commonName"), der(DER_TAG.text, Buffer.from(name))),
+    ),
+  );
+}
+
+function publicKeyOf(key: string): Buffer {
+  return createPublicKey(key).export({ type: "spki", format: "der" });
+}
+
+function pointOf(key: string): Buffer {
+  return publicKeyOf(key).subarray(-POINT_BYTES);
+}
+
+function keyIdOf(key: string): Buffer {
+  return createHash("sha1").update(pointOf(key)).digest();
+}
+
+interface Party {
+  readonly name: Buffer;
+  readonly key: string;
+}
+
+function certify(
+  issuer: Party,
+  subject: Party,
+  until: Date,
+  extensions: Buffer[],
+): X509Certificate {
+  const algorithm = sequence(oid("ecdsaWithSha256"));
+  const content = sequence(
+    VERSION_3,
+    // The first byte keeps the number positive.
+    der(DER_TAG.integer, Uint8Array.of(1), randomBytes(SERIAL_BYTES)),
+    algorithm,
+    issuer.name,
+    sequence(derTime(VALID_FROM), derTime(until)),
+    subject.name,
+    publicKeyOf(subject.key),
+    der(DER_TAG.extensions, sequence(...extensions)),
+  );
+  const signature = sign("sha256", content, issuer.key);
+  return new X509Certificate(
+    sequence(
+      content,
+      algorithm,
+      der(DER_TAG.bits, Uint8Array.of(0), signature),
+    ),
+  );
+}
+
+/** Generates a private key, as PEM. */
+export function generateTlsKey(): string {
+  const { privateKey } = generateKeyPairSync("ec", { namedCurve: KEY_CURVE });
+  return privateKey.export({ type: "pkcs8", format: "pem" }).toString();
+}
+
+function nameOfAuthority(key: string): string {
+  return `pgraft CA ${keyIdOf(key).toString("hex")}`;
+}
+
+/** Encodes a domain, an IP address, or a network such as `10.0.0.0/24`. */
+function subtree(limit: string): Buffer {
+  const [host = "", length] = limit.split("/");
+  const ip = ipBytes(host);
+  if (!ip) return sequence(der(DER_TAG.dnsName, Buffer.from(host)));
+  const bits = Number(length ?? 8 * ip.length);
+  const mask = ip.map((_, at) =>
+    0xff00 >> Math.min(Math.max(bits - 8 * at, 0), 8)
+  );
+  return sequence(der(DER_TAG.ipAddress, masked(ip, mask), mask));
+}
+
+function masked(ip: Uint8Array, mask: Uint8Array): Uint8Array {
+  return ip.map((byte, at) => byte & (mask[at] ?? 0));
+}
+
+/**
+ * Makes a certificate authority. All that have the same key accept each other's certificates.
+ *
+ * @param key Its private key, PEM.
+ * @param limits The domains and networks that it may sign for. Without a domain it may sign for any name, and without
+ * a network for any address.
+ */
+export function generateAuthority(
+  key: string = generateTlsKey(),
+  limits: readonly string[] = [],
+): ClusterAuthority {
+  const self = { name: commonName(nameOfAuthority(key)), key };
+  const permitted = sequence(der(DER_TAG.permitted, ...limits.map(subtree)));
+  const certificate = certify(self, self, NO_EXPIRY, [
+    extension("basicConstraints", sequence(TRUE, NO_FURTHER_AUTHORITY)),
+    extension("keyUsage", SIGNS_CERTIFICATES),
+    extension("subjectKeyId", der(DER_TAG.octets, keyIdOf(key))),
+    ...limits.length === 0 ? [] : [extension("nameConstraints", permitted)],
+  ]);
+  return { certificate, key };
+}
+
+/** Returns the authority's key that follows from a cluster's secret, as PEM. */
+export function authorityKeyOf(secret: string): string {
+  const carried = CARRIED_KEY.exec(secret)?.[1];
+  // Anybody who sees a certificate can test guesses of the secret, so each guess must be slow.
+  const scalar = carried === undefined
+    ? scryptSync(secret, "pgraft authority", SCALAR_BYTES)
+    : Buffer.from(carried, "hex");
+  const curve = createECDH(KEY_CURVE);
+  curve.setPrivateKey(scalar);
+  const point = curve.getPublicKey();
+  const x = point.toString("base64url", 1, 1 + SCALAR_BYTES);
+  const y = point.toString("base64url", 1 + SCALAR_BYTES);
+  const d = scalar.toString("base64url");
+  return createPrivateKey({
+    format: "jwk",
+    key: { kty: "EC", crv: "P-256", x, y, d },
+  }).export({ type: "pkcs8", format: "pem" }).toString();
+}
+
+/** Extends a new secret, so that the present authority follows from it. That of an operator cannot. */
+export function secretWithAuthority(
+  secret: string,
+  { certificate, key }: ClusterAuthority,
+): string {
+  if (certificate.subject !== `CN=${nameOfAuthority(key)}`) return secret;
+  const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
+  return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
+}
+
+function fieldsOf({ raw }: X509Certificate): Buffer[] {
+  return derElements(derElements(raw)[0]);
+}
+
+/** Returns the encoded domains and networks that an authority is limited to. */
+function limitsOf(certificate: X509Certificate): Buffer[] {
+  const [extensions] = derElements(
+    fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions),
+  );
+  const found = derElements(extensions).map(derElements).find(([id]) =>
+    id?.equals(oid("nameConstraints"))
+  );
+  const [constraints] = derElements(found?.at(-1));
+  const permitted = derElements(constraints).find(([tag]) =>
+    tag === DER_TAG.permitted
+  );
+  return derElements(permitted).flatMap((one) => derElements(one).slice(0, 1));
+}
+
+function isWithin(host: string, limit: Buffer): boolean {
+  const ip = ipBytes(host);
+  if (!ip) {
+    return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
+  }
+  return limit.length === 2 * ip.length &&
+    limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
+}
+
+/** Describes a host that an authority may not sign for; null if there is none. */
+export function limitObjection(
+  { certificate }: ClusterAuthority,
+  hosts: readonly string[],
+): string | null {
+  const all = limitsOf(certificate);
+  const outside = hosts.find((host) => {
+    const kind = ipBytes(host) ? DER_TAG.ipAddress : DER_TAG.dnsName;
+    const limits = all.filter(([tag]) => tag === kind).map(derContent);
+    return limits.length > 0 && !limits.some((one) => isWithin(host, one));
+  });
+  if (outside === undefined) return null;
+  return `The cluster's certificate authority may not sign for ${outside}: ` +
+    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/init.md';
+}
+
+/** Issues a certificate that a node can show as a server and as a client. */
+export function issueNodeCertificate(
+  authority: ClusterAuthority,
+  { name, hosts, key }: CertifiedNode,
+  nowMs: number,
+): X509Certificate {
+  const issuer = {
+    name: present(
+      fieldsOf(authority.certificate)[SUBJECT_POSITION],
+      "a subject",
+    ),
+    key: authority.key,
+  };
+  const names = hosts.map((host) => {
+    const ip = ipBytes(host);
+    return ip
+      ? der(DER_TAG.ipAddress, ip)
+      : der(DER_TAG.dnsName, Buffer.from(host));
+  });
+  const until = new Date(nowMs + LIFETIME_MS);
+  return certify(issuer, { name: commonName(name), key }, until, [
+    extension("basicConstraints", sequence()),
+    extension("keyUsage", SIGNS_DATA),
+    extension(
+      "extendedKeyUsage",
+      sequence(oid("serverAuth"), oid("clientAuth")),
+    ),
+    extension("subjectAltName", sequence(...names)),
+    extension(
+      "authorityKeyId",
+      sequence(der(DER_TAG.keyId, keyIdOf(issuer.key))),
+    ),
+  ]);
+}
+
+/** Whether a certificate fits the authority and the node, and has half of its lifetime left. */
+export function isCertificateCurrent(
+  certificate: X509Certificate,
+  authority: ClusterAuthority,
+  { hosts, key }: CertifiedNode,
+  nowMs: number,
+): boolean {
+  return Date.parse(certificate.validTo) - nowMs > LIFETIME_MS / 2 &&
+    certificate.verify(authority.certificate.publicKey) &&
+    certificate.checkPrivateKey(createPrivateKey(key)) &&
+    hosts.every((host) =>
+      ipBytes(host)
+        ? certificate.checkIP(host)
+        : certificate.checkHost(host, { subject: "never" })
+    );
+}
+
+/** Encodes one value of less than 64 kB. */
+function der(tag: number, ...parts: Uint8Array[]): Buffer {
+  const content = Buffer.concat(parts);
+  const { length } = content;
+  const digits = length > 0xff ? [length >> 8, length & 0xff] : [length];
+  const count = length < LONG_LENGTH ? [] : [LONG_LENGTH | digits.length];
+  return Buffer.concat([Uint8Array.of(tag, ...count, ...digits), content]);
+}
+
+/** Encodes a time, to the second. */
+function derTime(date: Date): Buffer {
+  const text = date.toISOString().replaceAll(/[-:T]|\.\d+/g, "");
+  return date.getUTCFullYear() < FIRST_LONG_YEAR
+    ? der(DER_TAG.utcTime, Buffer.from(text.slice(2)))
+    : der(DER_TAG.generalizedTime, Buffer.from(text));
+}
+
+function boundsOf(value: Buffer): { start: number; end: number } {
+  const first = value.readUInt8(1);
+  if (first < LONG_LENGTH) return { start: 2, end: 2 + first };
+  const digits = first - LONG_LENGTH;
+  return { start: 2 + digits, end: 2 + digits + value.readUIntBE(2, digits) };
+}
+
+/** Returns what a valid value holds, without its tag and length. */
+function derContent(value: Buffer): Buffer {
+  const { start, end } = boundsOf(value);
+  return value.subarray(start, end);
+}
+
+/** Returns the encoded elements of a valid sequence; none if it is absent. */
+function derElements(sequence: Buffer | undefined): Buffer[] {
+  const elements: Buffer[] = [];
+  for (let rest = sequence && derContent(sequence); rest?.length;) {
+    const { end } = boundsOf(rest);
+    elements.push(rest.subarray(0, end));
+    rest = rest.subarray(end);
+  }
+  return elements;
+}

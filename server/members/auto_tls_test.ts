@@ -1,0 +1,42 @@
+import { assert, assertEquals, assertNotEquals } from "@std/assert";
+import { join } from "node:path";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { loadSettingTexts } from "../platform/config/report.ts";
+import { authorityKeyOf } from "./authority.ts";
+import {
+  generateClusterSecret,
+  generateNextSecret,
+  keepAuthority,
+  makeOwnCertificate,
+} from "./secret.ts";
+
+Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const directory = await Deno.makeTempDir();
+  cleanup.defer(() => Deno.remove(directory, { recursive: true }));
+  const start = async (secret: string | null): Promise<NodeConfig> => {
+    const file = join(directory, "given");
+    await Deno.writeTextFile(file, secret ?? "", { mode: 0o600 });
+    const loaded = await loadSettingTexts({
+      "node.id": "1",
+      "node.data_dir": directory,
+      "cluster.members": "1@10.0.0.1:7400",
+      "cluster.secret_file": secret === null ? "" : file,
+    });
+    assert(loaded.ok);
+    await makeOwnCertificate(loaded.config);
+    return loaded.config;
+  };
+  const ownKey = (): Promise<string> =>
+    Deno.readTextFile(join(directory, "tls", "ca.key"));
+  const shared = generateClusterSecret();
+  const key = authorityKeyOf(shared);
+
+  await keepAuthority(await start(null));
+  await start(generateClusterSecret());
+  assertNotEquals(await ownKey(), key);
+  await keepAuthority(await start(shared));
+  const config = await start(generateClusterSecret());
+  assertEquals(await ownKey(), key);
+  assertEquals(authorityKeyOf(await generateNextSecret(config)), key);
+});

@@ -1,0 +1,248 @@
+import {
+  currentUserAndGroup,
+  findAccount,
+  formatHostPort,
+  type HostPort,
+  messageOf,
+} from "../../base/mod.ts";
+import { validatePostgresSettings } from "../ha/local_postgres.ts";
+import type { LoadConfigResult } from "../platform/config/load.ts";
+import {
+  configValue,
+  type NodeConfig,
+} from "../platform/config/node_config.ts";
+import type { ConfigProblem } from "../platform/config/origin.ts";
+import { checkSecretAccess } from "../platform/config/secret_file.ts";
+import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
+import { certificateProblems } from "../platform/http/credentials.ts";
+import {
+  resolveTrustedPath,
+  ROOT_ONLY,
+  type TrustedOwners,
+} from "../platform/os/root_files.ts";
+import { dueCertificate } from "./own_certificate.ts";
+import { withoutUnmadeTls } from "./secret.ts";
+
+const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
+const CAP_NET_BIND_SERVICE = 1n << 10n;
+
+/** A configuration without errors. */
+export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
+
+/**
+ * Finds the first configuration file or hook that an untrusted user can change. These files decide what pgraft runs,
+ * and as which user.
+ *
+ * @param loaded The configuration.
+ * @param trusted The users and groups that may change the files.
+ * @returns The error message; null if all files are safe.
+ */
+export async function findUntrustedFile(
+  { config, sources }: ValidConfig,
+  trusted: TrustedOwners,
+): Promise<string | null> {
+  const files = filesOf(sources);
+  const { onRoleChange, firstProgram } = config.postgresql;
+  if (onRoleChange !== null) files.push(onRoleChange);
+  if (firstProgram !== null) files.push(firstProgram);
+  for (const path of files) {
+    const resolved = await resolveTrustedPath(path, trusted).catch(() => null);
+    // An inaccessible file is reported later, when reading it fails.
+    if (resolved?.kind !== "others") continue;
+    return `${path} says what pgraft runs, and others can change ${resolved.path}: chown root ${resolved.path} && chmod go-w ${resolved.path}`;
+  }
+  return null;
+}
+
+/** Returns whether only root can change the configuration files. */
+export async function isConfigRootOnly(
+  { sources }: ValidConfig,
+): Promise<boolean> {
+  const ways = filesOf(sources).map((path) =>
+    resolveTrustedPath(path, ROOT_ONLY)
+  );
+  return (await Promise.all(ways)).every(({ kind }) => kind === "there");
+}
+
+function filesOf(sources: ValidConfig["sources"]): string[] {
+  const files = [...sources.values()].flatMap((origin) =>
+    origin.kind === "file" ? [origin.path] : []
+  );
+  return [...new Set(files)];
+}
+
+/**
+ * Checks this host against a configuration: the user that runs pgraft, and that user's permissions.
+ *
+ * @param loaded The configuration.
+ * @param options Whether to check secrets and certificates too. A start reads them anyway.
+ * @returns The configuration with its warnings, or the errors.
+ */
+export async function checkHost(
+  loaded: ValidConfig,
+  { withSecrets }: { readonly withSecrets: boolean },
+): Promise<LoadConfigResult> {
+  const errors = [...userProblems(loaded), ...portProblems(loaded)];
+  if (withSecrets) {
+    const config = await withoutUnmadeTls(loaded.config);
+    errors.push(...await secretProblems({ ...loaded, config }));
+    for (const one of await contentProblems(config)) {
+      errors.push(problemOf(loaded, one.setting, one.message));
+    }
+  }
+  const open = await findUntrustedFile(loaded, {
+    uids: [0, Deno.uid() ?? 0],
+    gids: [Deno.gid() ?? 0],
+  });
+  const warnings = [
+    ...loaded.warnings,
+    ...open === null ? [] : [{ origin: null, message: open }],
+  ];
+  return errors.length === 0
+    ? { ...loaded, warnings }
+    : { ok: false, errors, warnings };
+}
+
+async function contentProblems(
+  config: NodeConfig,
+): Promise<{ setting: string; message: string }[]> {
+  const problems = [
+    ...await certificateProblems(config),
+    ...await validatePostgresSettings(config),
+  ];
+  try {
+    if (await dueCertificate(config) === null) return problems;
+    // The start replaces the certificate.
+    const replaced = (["raft", "api", "postgresql"] as const)
+      .filter((section) => config[section].tlsCert === config.raft.tlsCert)
+      .map((section) => `${section}.tls_cert`);
+    return problems.filter(({ setting }) => !replaced.includes(setting));
+  } catch (error) {
+    return [...problems, {
+      setting: "raft.tls_ca_key",
+      message: messageOf(error),
+    }];
+  }
+}
+
+function problemOf(
+  { sources }: ValidConfig,
+  name: string,
+  message: string,
+): ConfigProblem {
+  return { origin: sources.get(name) ?? null, message };
+}
+
+/** Returns the names of the settings that use a privileged port. */
+export function privilegedPortSettings(
+  { raft, api, router, bridge }: NodeConfig,
+): string[] {
+  const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
+  const ports = {
+    "raft.listen": raft.listen,
+    "api.listen": api.listen,
+    "router.read_write": router.readWrite,
+    "router.read_only": router.readOnly,
+    "bridge.listen": bridge.listen,
+  };
+  return Object.entries(ports).flatMap(([name, address]) =>
+    address !== null && address.port < first ? [name] : []
+  );
+}
+
+function portProblems(loaded: ValidConfig): ConfigProblem[] {
+  const status = Deno.readTextFileSync("/proc/thread-self/status");
+  const rights = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
+  if ((rights & CAP_NET_BIND_SERVICE) !== 0n) return [];
+  return privilegedPortSettings(loaded.config).map((name) =>
+    problemOf(
+      loaded,
+      name,
+      `${name} has a port on which ${currentUserAndGroup().user} may not listen: choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE`,
+    )
+  );
+}
+
+/** Any user may run pgraft unless os_user is set explicitly. */
+function userProblems(loaded: ValidConfig): ConfigProblem[] {
+  const name = "postgresql.os_user";
+  const { osUser } = loaded.config.postgresql;
+  const isAsked = loaded.sources.get(name)?.kind !== "default";
+  if (!isAsked || findAccount(osUser)?.uid === Deno.uid()) return [];
+  const { user } = currentUserAndGroup();
+  return [problemOf(
+    loaded,
+    name,
+    `${name} is ${osUser}, and ${user} runs pgraft: start it as ${osUser} or as root, or leave os_user out`,
+  )];
+}
+
+async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
+  const problems: ConfigProblem[] = [];
+  for (const { name, section, property, row } of KNOWN_SETTINGS) {
+    const path = configValue(loaded.config, section, property);
+    // TLS keys are checked with their certificates.
+    const isSecret = row.leadsToSecret === true && row.key !== "tls_key";
+    if (!isSecret || typeof path !== "string") continue;
+    try {
+      await checkSecretAccess(path);
+    } catch (error) {
+      // Password files may be deleted once the database exists.
+      const isGone = error instanceof Error &&
+        error.cause instanceof Deno.errors.NotFound;
+      if (isGone && row.key.endsWith("password_file")) continue;
+      problems.push(problemOf(loaded, name, messageOf(error)));
+    }
+  }
+  return problems;
+}
+
+/**
+ * Checks that this node can bind all its ports, before anything is created. The listeners know only their addresses;
+ * this check can name the setting to correct.
+ *
+ * @param config The node's configuration.
+ * @param command `init` has no file to correct yet. `serve` checks PostgreSQL's port later: its own server may run.
+ * @throws {Error} When a port is taken, or an address is not this machine's.
+ */
+export function checkPortsAvailable(
+  { raft, api, bridge, router, postgresql }: NodeConfig,
+  command: "serve" | "init" = "serve",
+): void {
+  const isInit = command === "init";
+  const addresses: [section: string, key: string, place: HostPort | null][] = [
+    ["raft", "listen", raft.listen],
+    ["api", "listen", api.listen],
+    ["bridge", "listen", bridge.listen],
+    ["router", "read_write", router.readWrite],
+    ["router", "read_only", router.readOnly],
+    [
+      "postgresql",
+      "listen",
+      isInit && postgresql.managed ? postgresql.listen : null,
+    ],
+  ];
+  for (const [section, key, address] of addresses) {
+    if (address === null) continue;
+    const setting = isInit
+      ? `--${section}-${key.replace("_", "-")}`
+      : `${key} in [${section}]`;
+    tryToListen(setting, address);
+  }
+}
+
+function tryToListen(setting: string, address: HostPort): void {
+  try {
+    Deno.listen({ hostname: address.host, port: address.port }).close();
+  } catch (error) {
+    const where = formatHostPort(address);
+    throw new Error(
+      error instanceof Deno.errors.AddrInUse
+        ? `Port ${where} is taken by another process: stop that one, or set ${setting} to ${
+          where.replace(/\d+$/, "PORT")
+        }`
+        : `Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`,
+      { cause: error },
+    );
+  }
+}

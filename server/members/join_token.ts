@@ -1,0 +1,195 @@
+import { Buffer } from "node:buffer";
+import {
+  createCipheriv,
+  createDecipheriv,
+  createHash,
+  createHmac,
+  randomBytes,
+  X509Certificate,
+} from "node:crypto";
+import {
+  formatDuration,
+  formatHostPort,
+  type HostPort,
+  isBlockedPort,
+  parseHostPort,
+} from "../../base/mod.ts";
+import { WIRE_VERSION } from "../../raft/transport/mod.ts";
+import type { MemberTable } from "../platform/state/members.ts";
+
+/** How long a token is valid by default. */
+export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
+
+const EXPIRY_BYTES = 6;
+const ID_BYTES = 14;
+const KEY_BYTES = 16;
+const NONCE_BYTES = 12;
+const TAG_BYTES = 16;
+const CIPHER = "aes-128-gcm";
+const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{83})@(\S+)$/;
+/** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
+const MAX_CLOCK_OFFSET_MS = 300_000;
+const MINUTE_MS = 60_000;
+
+/** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
+export interface JoinToken {
+  /** The public part, in hex: the expiry, then random bytes. */
+  readonly id: string;
+  /** Encrypts the request and the response. It is never sent. */
+  readonly key: Uint8Array;
+  /** The digest of the key that the member's API shows, whoever has certified it. */
+  readonly pin: Uint8Array;
+  /** The API of a member. */
+  readonly address: HostPort;
+}
+
+/** Derives the key of a token. It depends on the ID, so nobody can change the expiry. */
+export function joinTokenKey(secret: string, id: string): Uint8Array {
+  return createHmac("sha256", secret).update(`pgraft join token ${id}`).digest()
+    .subarray(0, KEY_BYTES);
+}
+
+/** Reads the expiry from a token's ID. */
+export function joinTokenExpiryMs(id: string): number {
+  return Buffer.from(id, "hex").readUIntBE(0, EXPIRY_BYTES);
+}
+
+/** Computes the pin of a certificate, given as DER. */
+export function pinOf(certificate: Uint8Array): Buffer {
+  const { publicKey } = new X509Certificate(certificate);
+  return createHash("sha256").update(
+    publicKey.export({ type: "spki", format: "der" }),
+  ).digest();
+}
+
+/** Creates the text of a token. */
+export function createJoinToken({ secret, pin, address, expiresAtMs }: {
+  readonly secret: string;
+  readonly pin: Uint8Array;
+  readonly address: HostPort;
+  readonly expiresAtMs: number;
+}): string {
+  const id = randomBytes(ID_BYTES);
+  id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
+  const key = joinTokenKey(secret, id.toString("hex"));
+  const bytes = Buffer.concat([id, key, pin]);
+  return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${
+    formatHostPort(address)
+  }`;
+}
+
+/** Parses the text of a token. The error does not quote it. */
+export function parseJoinToken(text: string): JoinToken {
+  const [, protocol, encoded = "", place = ""] = TOKEN_TEXT.exec(text) ?? [];
+  const address = parseHostPort(place);
+  if (address === null) {
+    throw new Error(
+      "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
+    );
+  }
+  // Otherwise the token would be used up for a node that the members refuse.
+  if (Number(protocol) !== WIRE_VERSION) {
+    const what = Number(protocol) > WIRE_VERSION
+      ? "a newer"
+      : "an earlier commit of";
+    throw new Error(
+      `The join token comes from ${what} pgraft: run the same pgraft on all nodes`,
+    );
+  }
+  const bytes = Buffer.from(encoded, "base64url");
+  return {
+    id: bytes.toString("hex", 0, ID_BYTES),
+    key: bytes.subarray(ID_BYTES, ID_BYTES + KEY_BYTES),
+    pin: bytes.subarray(ID_BYTES + KEY_BYTES),
+    address,
+  };
+}
+
+/** Encrypts and authenticates a message. TLS does not show that the other end knows the token. */
+export function encryptJoinMessage(key: Uint8Array, message: object): string {
+  const nonce = randomBytes(NONCE_BYTES);
+  const cipher = createCipheriv(CIPHER, key, nonce);
+  const data = [cipher.update(JSON.stringify(message), "utf8"), cipher.final()];
+  return Buffer.concat([nonce, ...data, cipher.getAuthTag()]).toString(
+    "base64url",
+  );
+}
+
+/** Decrypts a message; null if it was changed or has another key. */
+export function decryptJoinMessage(key: Uint8Array, text: string): unknown {
+  const bytes = Buffer.from(text, "base64url");
+  if (bytes.length <= NONCE_BYTES + TAG_BYTES) return null;
+  try {
+    const cipher = createDecipheriv(
+      CIPHER,
+      key,
+      bytes.subarray(0, NONCE_BYTES),
+    );
+    cipher.setAuthTag(bytes.subarray(-TAG_BYTES));
+    const data = cipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES));
+    return JSON.parse(Buffer.concat([data, cipher.final()]).toString());
+  } catch {
+    return null;
+  }
+}
+
+/** What a node says about itself before it becomes a member. */
+export interface NodeIntroduction {
+  readonly name?: string | undefined;
+  /** Its time of day. */
+  readonly nowMs?: number;
+}
+
+/**
+ * Describes a clock that is far off.
+ *
+ * @param offsetMs How far the clock of the node that shows the text is ahead.
+ * @param peer The node that it was compared with.
+ * @returns The text; null if the clocks are close enough.
+ */
+export function clockObjection(offsetMs: number, peer: number): string | null {
+  const distanceMs = Math.abs(offsetMs);
+  if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
+  const distance = formatDuration(
+    Math.round(distanceMs / MINUTE_MS) * MINUTE_MS,
+  );
+  const side = offsetMs > 0 ? "ahead of" : "behind";
+  return `This machine's clock is ${distance} ${side} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
+}
+
+/** Describes a name that one of the other nodes has; null if it is free. */
+export function nameObjection(
+  name: string | undefined,
+  others: readonly {
+    readonly id: number;
+    readonly name?: string | undefined;
+  }[],
+): string | null {
+  const owner = others.find((other) => other.name === name);
+  if (name === undefined || !owner) return null;
+  return `Node ${owner.id} has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name`;
+}
+
+/** Describes an address at which no member could be called; null if it is valid. */
+export function addressObjection(address: string): string | null {
+  const parsed = parseHostPort(address);
+  if (parsed !== null && !isBlockedPort(parsed.port)) return null;
+  const why = parsed === null
+    ? "is no host:port"
+    : "has a port that clients of HTTP refuse; give the node another";
+  return `raft_address: "${address}" ${why}`;
+}
+
+/** Returns why a member turns a new node away; null if it does not. */
+export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
+  readonly id: number;
+  readonly table: MemberTable;
+  /** The members, without one that the new node replaces. */
+  readonly others: readonly { readonly id: number }[];
+}): string | null {
+  const named = member.others.flatMap(({ id }) => member.table.get(id) ?? []);
+  return nameObjection(name, named) ??
+    (nowMs === undefined
+      ? null
+      : clockObjection(nowMs - Date.now(), member.id));
+}

@@ -1,0 +1,117 @@
+import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
+import type { X509Certificate } from "node:crypto";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import {
+  generateAuthority,
+  generateTlsKey,
+  issueNodeCertificate,
+} from "./authority.ts";
+import { redeemJoinToken } from "./init.ts";
+import {
+  createJoinToken,
+  decryptJoinMessage,
+  encryptJoinMessage,
+  type JoinToken,
+  joinTokenExpiryMs,
+  joinTokenKey,
+  parseJoinToken,
+  pinOf,
+} from "./join_token.ts";
+
+const authority = generateAuthority();
+const memberKey = generateTlsKey();
+
+function certificateOf(key: string): X509Certificate {
+  return issueNodeCertificate(authority, {
+    name: "n",
+    hosts: ["127.0.0.1"],
+    key,
+  }, Date.now());
+}
+
+function tokenFor(host: string, port: number): JoinToken {
+  return parseJoinToken(
+    createJoinToken({
+      secret: "secret",
+      pin: pinOf(certificateOf(memberKey).raw),
+      address: { host, port },
+      expiresAtMs: 1234,
+    }),
+  );
+}
+
+Deno.test("a join token of another protocol is refused before it is used", () => {
+  const rest = `${"A".repeat(83)}@a:8008`;
+  assertThrows(
+    () => parseJoinToken(`pgraft_join_${rest}`),
+    Error,
+    "an earlier commit",
+  );
+  assertThrows(
+    () => parseJoinToken(`pgraft_join_999_${rest}`),
+    Error,
+    "a newer pgraft",
+  );
+});
+
+Deno.test("a join message opens only unchanged, with the secret and the expiry of its token", () => {
+  const { id, key, address } = tokenFor("fd00::1", 8008);
+  assertEquals([address.host, joinTokenExpiryMs(id)], ["fd00::1", 1234]);
+  const text = encryptJoinMessage(key, { a: 1 });
+  assertEquals(decryptJoinMessage(joinTokenKey("secret", id), text), { a: 1 });
+  assertEquals(decryptJoinMessage(joinTokenKey("other", id), text), null);
+  assertEquals(
+    decryptJoinMessage(joinTokenKey("secret", `f${id.slice(1)}`), text),
+    null,
+  );
+  const bytes = Uint8Array.fromBase64(text, { alphabet: "base64url" });
+  for (const at of bytes.keys()) {
+    const changed = bytes.map((byte, index) => index === at ? byte ^ 1 : byte);
+    assertEquals(decryptJoinMessage(key, changed.toBase64()), null);
+  }
+});
+
+for (
+  const [who, key, requests, error] of [
+    [
+      "a holder of the authority's key gets no request",
+      generateTlsKey(),
+      0,
+      "nothing was sent",
+    ],
+    [
+      "a holder of the member's key cannot pose as it",
+      memberKey,
+      1,
+      "without knowing the token",
+    ],
+  ] as const
+) {
+  Deno.test(`between a new node and its cluster, ${who}`, async () => {
+    const [hostname, port] = ["127.0.0.1", freePort()];
+    const cert = certificateOf(key).toString();
+    const seen: string[] = [];
+    await using _server = Deno.serve({
+      hostname,
+      port,
+      cert,
+      key,
+      onListen: () => {},
+    }, ({ url }) => {
+      seen.push(url);
+      return Response.json({
+        message: new URL(url).searchParams.get("message"),
+      });
+    });
+    await assertRejects(
+      () =>
+        redeemJoinToken(tokenFor(hostname, port), {
+          raftAddress: "private-host:1",
+        }, () => Promise.resolve()),
+      Error,
+      error,
+    );
+    assertEquals(seen.length, requests);
+    assert(!seen.join().includes("private-host"));
+  });
+}

@@ -1,0 +1,300 @@
+import { join } from "node:path";
+import * as v from "valibot";
+import {
+  messageOf,
+  openSocketPath,
+  pollUntil,
+  systemClock,
+  writePrivateFile,
+} from "../../base/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
+import { createInstance, type Instance } from "../../pg/instance/mod.ts";
+import { BACKLOG_DIRECTORY } from "../backup/backlog.ts";
+import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
+import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
+import {
+  lockDataDirectory,
+  signalNode,
+} from "../platform/os/process_control.ts";
+import { RESTORED_FILE } from "./bootstrap.ts";
+import { REMOVAL_FILE } from "./membership.ts";
+import { JOIN_SECRET_FILE } from "./secret.ts";
+
+/** How long a command waits for a node that is starting, or for another command. */
+const LOCK_TIMEOUT_MS = 30_000;
+const STATUS_TIMEOUT_MS = 10_000;
+/** Keeps a node from starting: after a wipe, and while only a part of its files has been moved. */
+const WIPED_FILE = "wiped";
+const JOIN_TIMEOUT_MS = 30_000;
+const JOIN_POLL_MS = 100;
+
+/** Locks the node's data directory for a command. */
+export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
+  const lock = await lockDataDirectory(
+    node.dataDir,
+    AbortSignal.timeout(LOCK_TIMEOUT_MS),
+  );
+  if (lock !== null) return lock;
+  throw new Error(
+    `There is no node in ${node.dataDir}, or this user cannot open it`,
+  );
+}
+
+/** Queries the node on this machine over its socket. Returns null if it does not run. */
+export async function queryLocalNode<S extends v.GenericSchema>(
+  { api }: NodeConfig,
+  schema: S,
+  path: string,
+): Promise<v.InferOutput<S> | null> {
+  using socket = openSocketPath(api.socket);
+  using client = Deno.createHttpClient({
+    proxy: { transport: "unix", path: socket.path },
+  });
+  const signal = AbortSignal.timeout(STATUS_TIMEOUT_MS);
+  const response = await fetch(`http://localhost${path}`, { client, signal })
+    .catch((error) => {
+      if (!signal.aborted) return null;
+      throw new Error(
+        `The node does not answer at ${api.socket}: ${messageOf(error)}`,
+      );
+    });
+  if (response === null) return null;
+  const body = await response.json();
+  if (response.ok) return v.parse(schema, body);
+  throw new Error(
+    `The node answers ${path} with status ${response.status}: try again`,
+  );
+}
+
+/** Returns the cluster as the node on this machine sees it; null if the node does not run. */
+export function queryLocalCluster(
+  config: NodeConfig,
+): Promise<ClusterJson | null> {
+  return queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
+}
+
+/** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */
+async function stopLocalPostgres(
+  config: NodeConfig,
+  warn: (message: string) => void,
+): Promise<Instance | null> {
+  if (!config.postgresql.managed) return null;
+  const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
+  const instance = createInstance(
+    instanceOptions(config, {
+      binaries,
+      log: (_level, message) => warn(message),
+    }),
+  );
+  if (await instance.isOccupied()) await instance.stop("fast");
+  return instance;
+}
+
+/**
+ * Stops the node on this machine, and waits until it has stopped.
+ *
+ * @param config The node's configuration.
+ * @param options With `postgres`, PostgreSQL stops whatever `on_stop` says, also if the node is not running.
+ * @returns What was done, one sentence for each line.
+ */
+export async function stopLocalNode(
+  config: NodeConfig,
+  { postgres }: { readonly postgres: boolean },
+): Promise<string[]> {
+  const { node: { id, dataDir }, postgresql: { managed, onStop } } = config;
+  using _lock = await lockLocalNode(config);
+  const wasRunning = await signalNode(
+    dataDir,
+    postgres ? "stop_postgres" : "stop",
+  );
+  const lines = [
+    `Node ${id} ${wasRunning ? "has stopped" : "was not running"}`,
+  ];
+  if (!managed) return lines;
+  if (!postgres && onStop === "keep") {
+    return [
+      ...lines,
+      "PostgreSQL is left as it is: pgraft stop --postgres stops it",
+    ];
+  }
+  await stopLocalPostgres(config, (line) => lines.push(line));
+  return [...lines, "PostgreSQL is stopped"];
+}
+
+/** What makes a node a member. Other files in its data directory may be the operator's. */
+const MEMBER_FILES = [
+  "ha",
+  "run",
+  "raft",
+  "member_keys.json",
+  "founding.json",
+  AUTO_TLS_DIRECTORY,
+  JOIN_SECRET_FILE,
+  REMOVAL_FILE,
+  BACKLOG_DIRECTORY,
+  BACKUP_KEYS_FILE,
+  RESTORED_FILE,
+];
+
+/** Options of {@linkcode rejoinLocalNode}. */
+interface RejoinOptions {
+  /** The cluster's current secret; null for the one in `secret_file`. */
+  readonly secret: string | null;
+  /** Accept a node that has not heard of its removal. */
+  readonly force: boolean;
+}
+
+/** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
+export async function refuseWipedNode(directory: string): Promise<void> {
+  if (!await hasFile(directory, WIPED_FILE)) return;
+  throw new Error(
+    `The node in ${directory} was wiped: disable its service, or run pgraft rejoin`,
+  );
+}
+
+async function hasFile(directory: string, name: string): Promise<boolean> {
+  return await Deno.lstat(join(directory, name)).then(() => true, () => false);
+}
+
+async function wasRemoved(directory: string): Promise<boolean> {
+  return await hasFile(directory, REMOVAL_FILE) ||
+    await hasFile(directory, WIPED_FILE);
+}
+
+/**
+ * Stops a removed node and deletes its data.
+ *
+ * @param config The node's configuration.
+ * @returns What was done, one sentence for each line.
+ * @throws {Error} When the node has not been removed.
+ */
+export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
+  const { id, dataDir } = config.node;
+  using _lock = await lockLocalNode(config);
+  if (!await wasRemoved(dataDir)) {
+    throw new Error(
+      `Node ${id} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
+    );
+  }
+  await signalNode(dataDir, "stop");
+  await writePrivateFile(join(dataDir, WIPED_FILE), "");
+  const lines: string[] = [];
+  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  await instance?.removeData();
+  for (const name of MEMBER_FILES) {
+    if (await hasFile(dataDir, name)) {
+      await Deno.remove(join(dataDir, name), { recursive: true });
+    }
+  }
+  return [...lines, `The data of node ${id} is deleted. Disable its service`];
+}
+
+/**
+ * Moves a former member's data aside, and has the node join as a new member.
+ *
+ * @param config The node's configuration.
+ * @param options The secret to join with.
+ * @returns What was done, one sentence for each line.
+ * @throws {Error} When the node is still a member, or the cluster does not admit it.
+ */
+export async function rejoinLocalNode(
+  config: NodeConfig,
+  { secret, force }: RejoinOptions,
+): Promise<string[]> {
+  const { id, dataDir } = config.node;
+  const lines: string[] = [];
+  {
+    using _lock = await lockLocalNode(config);
+    await refuseRejoin(config, force);
+    const wasRunning = await signalNode(dataDir, "suspend");
+    await writePrivateFile(join(dataDir, WIPED_FILE), "");
+    lines.push(...await moveMemberAside(config));
+    if (secret !== null) {
+      await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
+    }
+    await Deno.remove(join(dataDir, WIPED_FILE));
+    if (!wasRunning) {
+      return [...lines, `Start node ${id}, and it joins the cluster`];
+    }
+  }
+  const why = await waitForMembership(config);
+  if (why === null) {
+    return [
+      ...lines,
+      `Node ${id} has joined: pgraft ctl status shows how far its copy is`,
+    ];
+  }
+  throw new Error(
+    [
+      ...lines,
+      `Node ${id} has not joined yet, and keeps trying: ${why}`,
+      "If the secret was wrong, run pgraft rejoin again",
+    ].join(". "),
+  );
+}
+
+async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
+  const { node: { id, dataDir }, cluster } = config;
+  if (
+    cluster.join.length === 0 &&
+    cluster.members.every((member) => member.id === id)
+  ) {
+    throw new Error(
+      `Node ${id} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
+    );
+  }
+  if (await wasRemoved(dataDir)) return;
+  const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
+  const isNew = status === null
+    ? !await hasFile(dataDir, "raft")
+    : status.state === "founding" || status.state === "joining";
+  // A new node may hold a database that waits to be adopted.
+  if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
+  if (status?.raft?.leader_id) {
+    throw new Error(
+      `Node ${id} is a member of a working cluster: pgraft ctl reinit ${id} gives it a new copy of the data`,
+    );
+  }
+  if (force) return;
+  throw new Error(
+    `Node ${id} knows of no removal, and the cluster may need its data: if it was removed, add --force`,
+  );
+}
+
+async function moveMemberAside(config: NodeConfig): Promise<string[]> {
+  const { dataDir } = config.node;
+  const suffix = `aside-${Date.now()}`;
+  const lines: string[] = [];
+  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  if (instance !== null && (await instance.inspect()).kind !== "empty") {
+    lines.push(
+      `The former database is kept in ${await instance.moveAside(suffix)}`,
+    );
+  }
+  const aside = join(dataDir, suffix);
+  await Deno.mkdir(aside, { mode: 0o700 });
+  for (const name of MEMBER_FILES) {
+    if (await hasFile(dataDir, name)) {
+      await Deno.rename(join(dataDir, name), join(aside, name));
+    }
+  }
+  return [...lines, `The node's former files are kept in ${aside}`];
+}
+
+/** Returns null once the node is a member, or what it still waits for at the deadline. */
+async function waitForMembership(config: NodeConfig): Promise<string | null> {
+  let waitingFor: string | null = null;
+  const isRunning = await pollUntil(async () => {
+    const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
+    waitingFor = status?.waiting_for ?? null;
+    return status?.state === "running" || null;
+  }, {
+    clock: systemClock(),
+    timeoutMs: JOIN_TIMEOUT_MS,
+    everyMs: JOIN_POLL_MS,
+  });
+  return isRunning ? null : waitingFor ?? "see its log";
+}

@@ -1,0 +1,80 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { pause, present, systemClock } from "../../base/mod.ts";
+import { createMemoryLogStore, type RaftLogStore } from "../../raft/mod.ts";
+import type { HttpTransport } from "../../raft/transport/mod.ts";
+import {
+  groupLeader,
+  groupNode,
+  withGroup,
+} from "../../tests/kits/raft/server/group_kit.ts";
+import { NO_CALL_DEADLINE, Problem } from "../platform/http/problem.ts";
+import {
+  decodeJson,
+  encodeJson,
+  runRpcHandler,
+} from "../platform/peers/calls.ts";
+import {
+  executeMembershipRequest,
+  executeOnLeader,
+  type MembershipRequest,
+} from "./peer_calls.ts";
+
+const SYNC_MS = 20;
+
+/** A leader is known as soon as its first entry arrives, and commits it only after a sync. */
+function slowStore(): RaftLogStore {
+  const store = createMemoryLogStore();
+  return {
+    ...store,
+    append: (batch) =>
+      pause(systemClock(), SYNC_MS).then(() => store.append(batch)),
+  };
+}
+
+Deno.test("executeOnLeader() removes the leader, although the successor is slow to commit its first entry", () =>
+  withGroup({
+    size: 3,
+    storeOf: slowStore,
+    cluster: { electionTimeoutMs: 2000 },
+  }, async (group) => {
+    const { id, server } = await groupLeader(group);
+    await server.read(() => {});
+
+    const call: HttpTransport["call"] = async (peer, _name, body) => {
+      const { order } = decodeJson(body) as { order: MembershipRequest };
+      const { server } = groupNode(group, present(peer.id, "an ID"));
+      return encodeJson(
+        await runRpcHandler(() =>
+          executeMembershipRequest(server, order, NO_CALL_DEADLINE)
+        ),
+      );
+    };
+    await executeOnLeader({ call } as HttpTransport, server, id, {
+      kind: "remove",
+      id,
+      force: false,
+    }, NO_CALL_DEADLINE);
+    const { members } = (await groupLeader(group)).server.status();
+    assertEquals(
+      members.map((one) => one.id),
+      [1, 2, 3].filter((one) => one !== id),
+    );
+  }));
+
+Deno.test("a node without a key cannot join", () =>
+  withGroup(
+    { size: 1, storeOf: () => createMemoryLogStore() },
+    async (group) => {
+      const { server } = await groupLeader(group);
+      const join = { kind: "join", id: 2, incarnation: 3, address: "a:7400" };
+      for (const key of [undefined, "", 7]) {
+        const request = { ...join, key } as MembershipRequest;
+        await assertRejects(
+          () => executeMembershipRequest(server, request, NO_CALL_DEADLINE),
+          Problem,
+          "no valid public key",
+        );
+      }
+      assertEquals(server.status().members.length, 1);
+    },
+  ));

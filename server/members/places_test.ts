@@ -1,0 +1,77 @@
+import {
+  assertEquals,
+  assertMatch,
+  assertRejects,
+  assertThrows,
+} from "@std/assert";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import { startNode } from "../member.ts";
+import { loadConfiguration } from "../platform/config/load.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { checkPortsAvailable } from "./host_checks.ts";
+
+async function configOf(
+  others: Readonly<Record<string, string>>,
+): Promise<NodeConfig> {
+  const place = (): string => `127.0.0.1:${freePort()}`;
+  const raft = place();
+  const flags = {
+    "node-id": "1",
+    "cluster-members": `1@${raft}`,
+    "raft-listen": raft,
+    "api-listen": place(),
+    "router-read-write": place(),
+    "router-read-only": place(),
+    ...others,
+  };
+  const loaded = await loadConfiguration({
+    args: Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`),
+    env: {},
+    readFile: () => Promise.resolve(null),
+  });
+  if (!loaded.ok) throw new Error(JSON.stringify(loaded.errors));
+  return loaded.config;
+}
+
+Deno.test("a port that is taken is named with its setting", async () => {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const place = `127.0.0.1:${listener.addr.port}`;
+  const cases = [
+    ["api-listen", "listen in [api]"],
+    ["router-read-only", "read_only in [router]"],
+  ] as const;
+  try {
+    for (const [flag, setting] of cases) {
+      const config = await configOf({ [flag]: place });
+      const { message } = assertThrows(
+        () => checkPortsAvailable(config),
+        Error,
+      );
+      assertEquals(
+        message,
+        `Port ${place} is taken by another process: stop that one, or set ${setting} to 127.0.0.1:PORT`,
+      );
+    }
+  } finally {
+    listener.close();
+  }
+  checkPortsAvailable(await configOf({}));
+});
+
+Deno.test("a directory that can't be is named with its setting", async () => {
+  const file = await Deno.makeTempFile({ prefix: "pgraft-place-" });
+  try {
+    const config = await configOf({
+      "node-data-dir": file,
+      "postgresql-managed": "false",
+    });
+    const { message } = await assertRejects(
+      () => startNode(config, "1"),
+      Error,
+    );
+    assertMatch(message, /^".*pgraft-place-.*can't be this node's directory/);
+    assertMatch(message, /set data_dir in \[node\] to one/);
+  } finally {
+    await Deno.remove(file);
+  }
+});

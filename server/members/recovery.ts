@@ -1,0 +1,342 @@
+import { join } from "node:path";
+import { parseHostPort, probePort } from "../../base/mod.ts";
+import {
+  type ClusterCommand,
+  type ClusterState,
+  copyOf,
+  currentPrimary,
+  describeRule,
+  newestEpoch,
+  newestGrant,
+  uncoveredRules,
+} from "../../pg/cluster/mod.ts";
+import { nameNodes } from "../../pg/policy/mod.ts";
+import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
+import {
+  type Member,
+  type NodeId,
+  type SingleMemberCluster,
+  startSingleMemberCluster,
+} from "../../raft/mod.ts";
+import { createProposer } from "../ha/policy_loop.ts";
+import { CLUSTER_RESPONSE } from "../ha/schemas.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { signalNode } from "../platform/os/process_control.ts";
+import { openKeyRing } from "../platform/peers/access.ts";
+import { encodePartOperation } from "../platform/state/envelope.ts";
+import {
+  createNodeMachine,
+  type NodeMachine,
+} from "../platform/state/machine.ts";
+import { lockLocalNode, queryLocalNode } from "./local_node.ts";
+import { encodeSecret, generateNextSecret } from "./secret.ts";
+
+/** How long another member has to answer. */
+const REACH_TIMEOUT_MS = 3000;
+/** How long reading the whole state may take. */
+const APPLY_TIMEOUT_MS = 60_000;
+
+/** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
+interface QuorumRecovery extends AsyncDisposable {
+  /** Describes the survivor's data and the possible loss, one sentence per line. */
+  readonly lines: readonly string[];
+  /** The nodes that must stay off permanently. */
+  readonly lost: readonly number[];
+  /** Whether `named` lists exactly the lost nodes. */
+  isLost(named: readonly number[]): boolean;
+  /**
+   * Makes the survivor the only member, with a new key and a new secret. It takes over at its next start.
+   *
+   * @throws {Error} When a member has come back meanwhile.
+   */
+  commit(): Promise<{ readonly secret: string }>;
+  /** Whether the node was running. It then starts again by itself when this object is disposed of. */
+  readonly wasRunning: boolean;
+}
+
+/**
+ * Examines a survivor. A running one is suspended until the result is disposed of.
+ *
+ * @param config The survivor's configuration.
+ * @throws {Error} When the node must not go on without the others.
+ */
+export async function openQuorumRecovery(
+  config: NodeConfig,
+): Promise<QuorumRecovery> {
+  await using held = new AsyncDisposableStack();
+  held.use(await lockLocalNode(config));
+  await refuseBeforeSuspending(config);
+  const wasRunning = await signalNode(config.node.dataDir, "suspend");
+  const machine = createNodeMachine();
+  const group = await openGroup(config, machine);
+  held.defer(() => group.close());
+  // The state is complete once the node has applied the first entry of its own term.
+  await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
+  const survey = await surveyOf(config, group, machine);
+  checkRecoverable(survey);
+  const kept = held.move();
+  return {
+    wasRunning,
+    lines: describeRecovery(survey),
+    lost: lostMemberIds(survey),
+    isLost: (named) => namesAllLostMembers(survey, named),
+    commit: async () => {
+      // A member may have come back while the operator was answering.
+      checkRecoverable(await surveyOf(config, group, machine));
+      const secret = await generateNextSecret(config);
+      await proposeRecovery(config, group, survey, secret);
+      await group.keep();
+      return { secret };
+    },
+    [Symbol.asyncDispose]: () => kept.disposeAsync(),
+  };
+}
+
+function checkRecoverable(survey: RecoverySurvey): void {
+  const why = whyNotRecover(survey);
+  if (why !== null) throw new Error(why);
+}
+
+/** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
+async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
+  const cluster = await queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
+  if (cluster === null) return;
+  if (cluster.leader_id !== 0) {
+    throw new Error(
+      `The cluster has a majority: node ${cluster.leader_id} is its leader`,
+    );
+  }
+  const others = cluster.members.filter(({ id }) => id !== config.node.id)
+    .map(({ id, raft_address: address }) => ({ id, address }));
+  const answers = await Promise.all(others.map(isAnswering));
+  const answering = others.filter((_, at) => answers[at]);
+  if (answering.length > 0) {
+    throw new Error(describeAnsweringMembers(answering));
+  }
+}
+
+async function openGroup(
+  { cluster, node, raft }: NodeConfig,
+  stateMachine: NodeMachine,
+): Promise<SingleMemberCluster> {
+  const directory = join(node.dataDir, "raft");
+  try {
+    // Opening the store would create the directory.
+    await Deno.stat(directory);
+    return await startSingleMemberCluster({
+      id: node.id,
+      cluster: {
+        clusterId: cluster.name,
+        maxEntrySizeBytes: raft.maxEntrySizeBytes,
+      },
+      stateMachine,
+      store: createFileLogStore(directory),
+    });
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) {
+      throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
+    }
+    if (!(error instanceof StoreLockedError)) throw error;
+    throw new Error(
+      `Node ${node.id} runs: stop its service first, so that nobody else decides meanwhile`,
+      { cause: error },
+    );
+  }
+}
+
+async function surveyOf(
+  { node: { id } }: NodeConfig,
+  { former: { members } }: SingleMemberCluster,
+  machine: NodeMachine,
+): Promise<RecoverySurvey> {
+  const others = members.filter((member) => member.id !== id);
+  const answers = await Promise.all(others.map(isAnswering));
+  return {
+    id,
+    members,
+    answering: others.filter((_, at) => answers[at]).map((member) => member.id),
+    state: machine.cluster(),
+  };
+}
+
+/** Whether anything listens at a member's address. A frozen process counts. */
+async function isAnswering(
+  { address }: Pick<Member, "address">,
+): Promise<boolean> {
+  const place = parseHostPort(address);
+  if (place === null) return false;
+  const signal = AbortSignal.timeout(REACH_TIMEOUT_MS);
+  return (await probePort(place, signal)).kind === "listening";
+}
+
+async function proposeRecovery(
+  { node: { id, dataDir } }: NodeConfig,
+  { raft, former }: SingleMemberCluster,
+  survey: RecoverySurvey,
+  secret: string,
+): Promise<void> {
+  // The old key is kept: former members need it to verify the notice of their removal.
+  const keys = await openKeyRing(dataDir);
+  const listed = former.members.find((member) => member.id === id)?.key;
+  await raft.rekeyMember(id, await keys.next(listed));
+  const data = encodePartOperation({
+    part: "settings",
+    once: null,
+    data: encodeSecret(secret),
+  });
+  await raft.proposeOperation({ kind: "config_change", data });
+  const proposer = createProposer(raft);
+  for (const command of recoveryCommands(survey, Date.now())) {
+    const result = await proposer.propose(command);
+    if (result.kind === "refused") throw new Error(result.why);
+  }
+}
+
+/** The facts from which a recovery after quorum loss is planned. */
+export interface RecoverySurvey {
+  /** The survivor. */
+  readonly id: NodeId;
+  /** All members, the survivor among them. */
+  readonly members: readonly Pick<Member, "id" | "address" | "role">[];
+  /** Members at whose address something listens. */
+  readonly answering: readonly NodeId[];
+  /** The state that the survivor has. */
+  readonly state: ClusterState;
+}
+
+/** Returns all members except the survivor. */
+function lostMemberIds({ id, members }: RecoverySurvey): NodeId[] {
+  return members.map((member) => member.id).filter((one) => one !== id);
+}
+
+/**
+ * Checks whether the survivor may continue without the other members.
+ *
+ * @param survey The facts about the cluster.
+ * @returns The reason against it, with advice; null if only the operator's confirmation is needed.
+ */
+export function whyNotRecover(survey: RecoverySurvey): string | null {
+  const { id, answering, state } = survey;
+  const others = lostMemberIds(survey);
+  if (others.length === 0) {
+    return `Node ${id} is the only member already, so no majority is missing: start it`;
+  }
+  if (answering.length > 0) {
+    return describeAnsweringMembers(
+      survey.members.filter((member) => answering.includes(member.id)),
+    );
+  }
+  // A cluster without PostgreSQL has only its key-value store and its log.
+  if (state.members.size === 0) return null;
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "founding") {
+    return "The cluster has no database yet: found it anew, with empty directories";
+  }
+  if (copyOf(state, id) === null) {
+    return `Node ${id} has no copy of the database: recover a node that has one`;
+  }
+  if (state.members.get(id)?.leaving) {
+    return `Node ${id} was being removed, so its copy may be old: recover another node`;
+  }
+  return null;
+}
+
+/**
+ * Returns whether the operator named exactly the nodes that must stay off permanently.
+ *
+ * @param survey The facts about the cluster.
+ * @param named The nodes.
+ */
+export function namesAllLostMembers(
+  survey: RecoverySurvey,
+  named: readonly NodeId[],
+): boolean {
+  const others = new Set(lostMemberIds(survey));
+  return others.symmetricDifference(new Set(named)).size === 0;
+}
+
+/** Describes the survivor's data and the possible loss, one sentence per line. */
+export function describeRecovery(survey: RecoverySurvey): string[] {
+  const { id, members, state } = survey;
+  const lost = nameNodes(lostMemberIds(survey));
+  const voters = members.filter(({ role }) => role !== "learner");
+  const lostVoters = voters.filter((member) => member.id !== id).length;
+  const lines = [`Node ${id} would go on without ${lost}`];
+  const copy = copyOf(state, id);
+  if (copy !== null) {
+    const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
+    lines.push(
+      `It knows epoch ${newestEpoch(state)}; the last primary was node ${
+        primary?.id ?? 0
+      }`,
+    );
+    const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
+    const missing = uncoveredRules(state, sealed).map(describeRule);
+    lines.push(
+      missing.length === 0
+        ? "As far as it knows, it has every commit that was acknowledged"
+        : `Commits that were acknowledged may be missing here: ${
+          missing.join("; ")
+        }`,
+    );
+  }
+  if (lostVoters > voters.length / 2) {
+    lines.push(
+      `Any writes that ${lost} committed without node ${id} will be discarded`,
+    );
+  }
+  return lines;
+}
+
+/**
+ * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that
+ * waits for no standby (R31).
+ *
+ * @param survey The facts about the cluster, accepted by {@linkcode whyNotRecover}.
+ * @param atMs The date and time.
+ */
+export function recoveryCommands(
+  { id, state }: RecoverySurvey,
+  atMs: number,
+): ClusterCommand[] {
+  const { phase, members } = state;
+  const own = members.get(id);
+  if (own === undefined || phase.kind === "unformed") return [];
+  if (phase.kind === "founding") return [];
+  const commands: ClusterCommand[] = [
+    phase.kind === "sealing"
+      ? { type: "force", epoch: phase.epoch, target: id, atMs }
+      : {
+        type: "attempt",
+        epoch: newestEpoch(state) + 1,
+        expected: { kind: phase.kind, epoch: phase.epoch },
+        attempt: { kind: "forced", target: id },
+        reason: "forced",
+        detail: `The majority was lost, and node ${id} goes on without it`,
+        lostAtMs: atMs,
+        atMs,
+      },
+  ];
+  for (const other of members.keys()) {
+    if (other !== id) commands.push({ type: "leave", id: other });
+  }
+  // The survivor is the only candidate, so it must be eligible.
+  const { tags, maintenance } = own;
+  if (tags.nofailover) {
+    commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
+  }
+  if (maintenance) {
+    commands.push({ type: "maintenance", id, maintenance: false });
+  }
+  return commands;
+}
+
+/** Says why a recovery is refused while other members answer. */
+function describeAnsweringMembers(
+  members: readonly { readonly id: number; readonly address: string }[],
+): string {
+  const places = members.map(({ id, address }) => `node ${id} at ${address}`);
+  return `Something still answers for ${places.join(" and ")}. ` +
+    "Where a majority can be brought back, do that: nothing is lost then. " +
+    "Else stop those nodes too, and recover the one with the best data";
+}

@@ -1,0 +1,168 @@
+import { join } from "node:path";
+import {
+  pathExists,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../base/mod.ts";
+import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../platform/config/load.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readSecretFile } from "../platform/config/secret_file.ts";
+import { logger } from "../platform/observe/logger.ts";
+import {
+  authorityKeyOf,
+  generateAuthority,
+  generateTlsKey,
+  secretWithAuthority,
+} from "./authority.ts";
+import { readAuthority, renewOwnCertificate } from "./own_certificate.ts";
+
+/** The file for the generated secret of a cluster that a single node bootstrapped. */
+const FILE = "secret";
+/** The secret that `pgraft rejoin` was given. It wins over `secret_file`, which the node may not write. */
+export const JOIN_SECRET_FILE = "join_secret";
+const SECRET_BYTES = 32;
+
+const LOG = logger("node");
+/** While this file exists, the authority follows the node's secret, which may be a wrong one that is corrected later. */
+const UNPROVEN_FILE = "unproven";
+
+/** Generates a random secret. */
+export function generateClusterSecret(): string {
+  return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
+}
+
+/** Generates a secret to replace the cluster's. A node that joins with it arrives at the members' authority. */
+export async function generateNextSecret(config: NodeConfig): Promise<string> {
+  const secret = generateClusterSecret();
+  // A file that cannot be read must not keep the old secret valid. The node's upkeep reports it.
+  const authority = await readAuthority(config).catch(() => null);
+  return authority ? secretWithAuthority(secret, authority) : secret;
+}
+
+/**
+ * Reads the secret with which a node bootstraps or joins a cluster. A node that bootstraps alone generates it. For
+ * all other nodes, configuration validation requires a secret file.
+ *
+ * @param config The node's configuration. Its directory must exist.
+ * @throws {Error} If the secret is unusable.
+ */
+export async function readOwnSecret(
+  { cluster, node }: NodeConfig,
+): Promise<string> {
+  const given = await readTextFileIfExists(
+    join(node.dataDir, JOIN_SECRET_FILE),
+  );
+  if (given !== null) return given.trim();
+  if (cluster.secretFile !== null) {
+    return await readSecretFile(cluster.secretFile);
+  }
+  const path = join(node.dataDir, FILE);
+  if (await readTextFileIfExists(path) === null) {
+    await writePrivateFile(path, `${generateClusterSecret()}\n`);
+    LOG.info("Made the cluster's secret; nodes that join need a copy of it", {
+      path,
+    });
+  }
+  return await readSecretFile(path);
+}
+
+/**
+ * Returns a getter for the secret that joining nodes must prove.
+ *
+ * @param own The secret from this node's file.
+ * @param cluster The replicated secret: null if there is none, empty while joins are blocked.
+ */
+export function currentSecret(
+  own: string,
+  cluster: () => string | null,
+): () => Uint8Array {
+  const encoder = new TextEncoder();
+  // No node knows this secret, so no node can join with it.
+  const none = generateClusterSecret();
+  return () => encoder.encode((cluster() ?? own) || none);
+}
+
+function pathOf({ node }: NodeConfig, name: string): string {
+  return join(node.dataDir, AUTO_TLS_DIRECTORY, name);
+}
+
+function isAutomatic(
+  config: NodeConfig,
+  setting: keyof typeof AUTO_TLS_FILES,
+): boolean {
+  return config.raft[setting] === pathOf(config, AUTO_TLS_FILES[setting]);
+}
+
+async function deriveAuthority(config: NodeConfig): Promise<void> {
+  const keyFile = pathOf(config, AUTO_TLS_FILES.tlsCaKey);
+  const unproven = pathOf(config, UNPROVEN_FILE);
+  const former = await readTextFileIfExists(keyFile);
+  if (former !== null && !await pathExists(unproven)) return;
+  const key = authorityKeyOf(await readOwnSecret(config));
+  if (key === former) return;
+  await writePrivateFile(unproven, "");
+  const { certificate } = generateAuthority(key);
+  await writePrivateFile(
+    pathOf(config, AUTO_TLS_FILES.tlsCa),
+    certificate.toString(),
+  );
+  await writePrivateFile(keyFile, key);
+}
+
+/** Makes the files of `auto_tls` that are missing, and issues the node's certificate if one is due. */
+export async function makeOwnCertificate(config: NodeConfig): Promise<void> {
+  if (isAutomatic(config, "tlsCert")) {
+    await Deno.mkdir(pathOf(config, ""), { recursive: true, mode: 0o700 });
+    const keyFile = pathOf(config, AUTO_TLS_FILES.tlsKey);
+    if (isAutomatic(config, "tlsKey") && !await pathExists(keyFile)) {
+      await writePrivateFile(keyFile, generateTlsKey());
+    }
+    if (isAutomatic(config, "tlsCaKey")) await deriveAuthority(config);
+  }
+  await renewOwnCertificate(config);
+}
+
+/** A member keeps its authority, whatever its `secret_file` holds later. */
+export async function keepAuthority(config: NodeConfig): Promise<void> {
+  // A node that has made up its secret may be given one when the cluster grows, and the new nodes follow that.
+  if (config.cluster.secretFile === null) return;
+  const path = pathOf(config, UNPROVEN_FILE);
+  if (await pathExists(path)) await Deno.remove(path);
+}
+
+/** Leaves out the files of `auto_tls` if the first start has yet to make them, so that the rest can be checked. */
+export async function withoutUnmadeTls(
+  config: NodeConfig,
+): Promise<NodeConfig> {
+  const { raft, api, postgresql } = config;
+  const own = pathOf(config, AUTO_TLS_FILES.tlsCert);
+  if (raft.tlsCert !== own || await pathExists(own).catch(() => true)) {
+    return config;
+  }
+  const none = { tlsCert: null, tlsKey: null, tlsCa: null };
+  return {
+    ...config,
+    raft: { ...raft, ...none, tlsCaKey: null },
+    api: { ...api, ...api.tlsCert === own && none },
+    postgresql: { ...postgresql, ...postgresql.tlsCert === own && none },
+  };
+}
+
+/**
+ * The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked.
+ * It is replicated in the `settings` part, but never shown with the settings.
+ */
+export type ClusterSecret = string | null;
+
+/** Encodes a change of the secret. */
+export function encodeSecret(secret: string): Uint8Array {
+  return new TextEncoder().encode(JSON.stringify({ secret }));
+}
+
+/** Decodes a change of the secret; null if the data changes other settings. */
+export function decodeSecret(data: Uint8Array): string | null {
+  const { secret }: { readonly secret?: string } = JSON.parse(
+    new TextDecoder().decode(data),
+  );
+  return secret ?? null;
+}

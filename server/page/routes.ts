@@ -1,0 +1,147 @@
+import type { NodeContext } from "../context.ts";
+import { defineRoute, stringParameter } from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type {
+  Route,
+  RouteCall,
+  RouteResponse,
+} from "../platform/http/route.ts";
+import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
+
+/** A cached script of an older version would not fit the node's answers. */
+const HEADERS = {
+  "cache-control": "no-store",
+  "x-content-type-options": "nosniff",
+};
+/** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
+const NAMEABLE_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
+
+/** The origins of the committed members' APIs. The page calls no others, and no other page may call this node. */
+export function memberOrigins(
+  { machine, raft, schemes, stage }: NodeContext,
+): string[] {
+  const members = stage() === "running" ? raft.status().members : [];
+  return browserOrigins(
+    schemes.api,
+    members.flatMap(({ id }) => machine.members().get(id)?.api ?? []),
+  );
+}
+
+/** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */
+export function pageFileRoute(): Route {
+  return defineRoute({
+    method: "GET",
+    path: "/page/:file",
+    access: "open",
+    summary: "A file of the page, which a browser gets at /",
+    params: { file: stringParameter("Its name", { required: true }) },
+    answers: {
+      200: { summary: "The file", contentType: "image/svg+xml", schema: null },
+    },
+    handle: ({ params }) => {
+      const file = pageFile(params.file);
+      if (file) return file;
+      throw new Problem("not_found", "The page has no such file; load / anew");
+    },
+  });
+}
+
+/** Only a browser sends these. Some health checks accept HTML too, and must not take a standby for the primary. */
+function isBrowser({ request: { headers } }: RouteCall): boolean {
+  return headers.has("upgrade-insecure-requests") ||
+    headers.has("sec-fetch-dest");
+}
+
+/** Makes `GET /`, which load balancers ask for the primary, answer with the page if HTML is asked for. */
+export function withPageAtRoot(context: NodeContext, route: Route): Route {
+  if (route.path !== "/") return route;
+  return {
+    ...route,
+    summary: `${route.summary}; for a browser, the page`,
+    async handle(call): Promise<RouteResponse> {
+      const check = await route.handle(call);
+      if (!call.request.headers.get("accept")?.includes("text/html")) {
+        return check;
+      }
+      const page = pageDocument(memberOrigins(context));
+      return isBrowser(call) ? page : { ...page, status: check.status };
+    },
+  };
+}
+
+const CONTENT_TYPES: Readonly<Record<string, string>> = {
+  js: "text/javascript; charset=utf-8",
+  css: "text/css; charset=utf-8",
+  svg: "image/svg+xml",
+};
+
+/** Trusted types without a policy: no script of the page can turn a text into markup, even by mistake. */
+function securityPolicyOf(origins: readonly string[]): string {
+  return [
+    "default-src 'none'",
+    "script-src 'self'",
+    "style-src 'self'",
+    "img-src 'self'",
+    ["connect-src 'self'", ...origins].join(" "),
+    "base-uri 'none'",
+    "form-action 'none'",
+    "frame-ancestors 'none'",
+    "require-trusted-types-for 'script'",
+    "trusted-types 'none'",
+  ].join("; ");
+}
+
+/**
+ * The page's HTML.
+ *
+ * @param origins The members that it may call, from `browserOrigins()`.
+ */
+export function pageDocument(origins: readonly string[]): RouteResponse {
+  return {
+    status: 200,
+    contentType: "text/html; charset=utf-8",
+    text: PAGE_TEMPLATE.replace("MEMBER_ORIGINS", origins.join(" ")),
+    headers: {
+      ...HEADERS,
+      "content-security-policy": securityPolicyOf(origins),
+      "referrer-policy": "strict-origin",
+    },
+  };
+}
+
+/** One of the page's other files; null if there is none of that name. */
+export function pageFile(name: string): RouteResponse | null {
+  const text = PAGE_FILES.get(name);
+  const contentType = CONTENT_TYPES[name.slice(name.lastIndexOf(".") + 1)];
+  return text === undefined || contentType === undefined
+    ? null
+    : { status: 200, contentType, text, headers: HEADERS };
+}
+
+/**
+ * Converts the members' API addresses to origins, as a browser writes them.
+ *
+ * @param scheme The scheme of the members' APIs.
+ * @param addresses Each as `host:port`.
+ */
+export function browserOrigins(
+  scheme: "http" | "https",
+  addresses: readonly string[],
+): string[] {
+  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address))
+    .flatMap((address) => URL.parse(`${scheme}://${address}`)?.origin ?? []);
+}
+
+/**
+ * Whether a page was loaded from a member. People type `localhost` for a member on loopback.
+ *
+ * @param origin The request's `Origin`.
+ * @param members The members' origins.
+ */
+export function isMemberOrigin(
+  origin: string,
+  members: readonly string[],
+): boolean {
+  return members.includes(origin) ||
+    members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
+}

@@ -1,0 +1,165 @@
+import { isLoopback } from "../../../base/mod.ts";
+import { type CallerIdentity, Problem, requireRight } from "./problem.ts";
+import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
+
+/** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
+export type RequestSource =
+  | { readonly kind: "socket" }
+  | {
+    readonly kind: "tcp";
+    readonly host: string;
+    /** Told when the request has shown a valid token. */
+    readonly trust?: () => void;
+  };
+
+/** The authentication rules for TCP. */
+export interface AccessRules {
+  /** Returns a token's identity, or null if it is unknown. Runs in constant time. */
+  readonly identify: (token: string) => CallerIdentity | null;
+  /** Whether loopback clients get the operate right without a token. Meant for trying pgraft out. */
+  readonly trustsLoopback: boolean;
+  /** The `Host` values allowed for a trusted loopback request: `host:port` of this node and of loopback. */
+  readonly hosts: ReadonlySet<string>;
+  /** A hint on how to authenticate, for clients without a valid token. */
+  readonly wayIn: string;
+}
+
+/** The identity of a client on the Unix socket. */
+const LOCAL_OPERATOR: CallerIdentity = {
+  caller: "local operator",
+  right: "administer",
+};
+const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
+const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
+
+/** Headers that proxies add, besides `x-forwarded-…`. */
+const PROXY_HEADERS: ReadonlySet<string> = new Set([
+  "forwarded",
+  "via",
+  "x-real-ip",
+  "x-client-ip",
+  "x-original-forwarded-for",
+  "x-envoy-external-address",
+  "client-ip",
+  "true-client-ip",
+  "cf-connecting-ip",
+]);
+
+/**
+ * Finds out who calls. An open route refuses nobody.
+ *
+ * @throws {Problem} If the caller is unknown.
+ */
+export function authenticate(
+  rules: AccessRules,
+  route: Pick<Route, "method" | "access" | "anyContentType">,
+  request: RouteRequest,
+  from: RequestSource,
+): CallerIdentity {
+  if (from.kind === "socket") return LOCAL_OPERATOR;
+  const [, bearer] =
+    /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
+  const identity = route.access === "open"
+    ? bearer && rules.identify(bearer)
+    : identityOf(rules, request, from.host);
+  if (!identity) return ANONYMOUS;
+  if (identity === TRUSTED) checkBrowser(rules, route, request);
+  from.trust?.();
+  return identity;
+}
+
+/** @throws {Problem} If a caller may not use a route. */
+export function authorize(
+  identity: CallerIdentity,
+  { access, isForKeys }: Pick<Route, "access" | "isForKeys">,
+): void {
+  if (access !== "open" && !(isForKeys && identity.right === "keys")) {
+    requireRight(identity, access);
+  }
+}
+
+function identityOf(
+  rules: AccessRules,
+  { headers }: RouteRequest,
+  host: string,
+): CallerIdentity {
+  const authorization = headers.get("authorization");
+  const isTrusted = authorization === null && rules.trustsLoopback &&
+    isLoopback(host) && !isProxied(headers);
+  if (isTrusted) return TRUSTED;
+  const identity = rules.identify(tokenOf(authorization ?? "", headers));
+  if (identity !== null) return identity;
+  const what = authorization === null
+    ? "A call over TCP needs a token, also from this machine"
+    : "The token is not valid on this node";
+  throw new Problem("unauthorized", `${what}; ${rules.wayIn}`, {
+    headers: {
+      "www-authenticate": authorization === null
+        ? "Bearer"
+        : 'Bearer error="invalid_token"',
+    },
+  });
+}
+
+/**
+ * Reads a bearer token, or the password of HTTP Basic. A browser adds a remembered password to the requests of any
+ * page (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
+ */
+function tokenOf(authorization: string, headers: Headers): string {
+  const [, scheme = "", value = ""] =
+    /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
+  if (scheme.toLowerCase() !== "basic") return value;
+  if (headers.has("origin") || headers.has("sec-fetch-site")) {
+    throw new Problem(
+      "forbidden",
+      "A browser may not use HTTP Basic; send the token as Bearer",
+    );
+  }
+  try {
+    return /^[^:]*:(.*)$/.exec(atob(value))?.[1] ?? "";
+  } catch {
+    return "";
+  }
+}
+
+/** A local proxy may forward requests of remote clients. */
+function isProxied(headers: Headers): boolean {
+  return [...headers.keys()].some((name) =>
+    PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-")
+  );
+}
+
+/** Without a token a page in a browser on this machine must not get through (DNS rebinding, CSRF). */
+function checkBrowser(
+  { hosts }: AccessRules,
+  route: Pick<Route, "method" | "access" | "anyContentType">,
+  request: RouteRequest,
+): void {
+  const host = request.headers.get("host") ?? new URL(request.url).host;
+  if (!hosts.has(host)) {
+    throw new Problem(
+      "forbidden",
+      `The host "${host}" is not this node's; use its address, or a token`,
+    );
+  }
+  const origin = request.headers.get("origin");
+  if (origin !== null && !hosts.has(origin.replace(/^https?:\/\//, ""))) {
+    throw new Problem("forbidden", `The origin "${origin}" may not call`);
+  }
+  if (isMutatingRoute(route)) checkContentType(route, request);
+}
+
+function checkContentType(
+  { anyContentType = false }: Pick<Route, "anyContentType">,
+  request: RouteRequest,
+): void {
+  if (request.method === "DELETE") return;
+  const type = request.headers.get("content-type") ?? "";
+  if (/^application\/json\b/i.test(type)) return;
+  // Browsers send Sec-Fetch-Site, so a request without it is from another kind of client.
+  if (anyContentType && !request.headers.has("sec-fetch-site")) return;
+  throw new Problem(
+    "unsupported_media_type",
+    "Changes without a token need the content type application/json",
+  );
+}

@@ -1,0 +1,68 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import {
+  type CallDeadline,
+  clientTimeoutOf,
+  createCallDeadline,
+  NO_CALL_DEADLINE,
+  Problem,
+  requireTimeLeft,
+} from "./problem.ts";
+
+interface Bench {
+  nowMs: number;
+  readonly caller: AbortController;
+  readonly end: CallDeadline;
+}
+
+function createBench(): Bench {
+  const caller = new AbortController();
+  const bench = { nowMs: 100 };
+  const end = createCallDeadline({
+    nowMs: () => bench.nowMs,
+    endMs: 150,
+    signal: caller.signal,
+    id: "change 1",
+  });
+  return Object.assign(bench, { caller, end });
+}
+
+Deno.test("nothing of a call begins once its time is over", () => {
+  const bench = createBench();
+  requireTimeLeft(bench.end);
+  assertEquals(bench.end.remainingMs(), 50);
+
+  bench.nowMs = 150;
+  const { code } = assertThrows(() => requireTimeLeft(bench.end), Problem);
+  assertEquals([code, bench.end.remainingMs()], ["no_quorum", 0]);
+});
+
+Deno.test("nothing of a call begins once its caller has hung up", () => {
+  const { caller, end } = createBench();
+  caller.abort();
+
+  assertThrows(() => requireTimeLeft(end), Problem, "nothing happened");
+});
+
+Deno.test("what follows on a committed step needs no caller", () => {
+  const bench = createBench();
+  bench.end.markCommitted();
+  bench.nowMs = 1000;
+  bench.caller.abort();
+
+  requireTimeLeft(bench.end);
+  requireTimeLeft(NO_CALL_DEADLINE);
+});
+
+Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none", () => {
+  const asked = (value?: string): number =>
+    clientTimeoutOf(
+      new Request("http://a/", {
+        headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value },
+      }),
+    );
+
+  assertEquals([asked(), asked("0"), asked("4750")], [Infinity, 0, 4750]);
+  for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
+    assertThrows(() => asked(value), Problem, "whole number");
+  }
+});

@@ -1,0 +1,270 @@
+/** The limits of an HTTP listener. A stranger is a connection that has not shown a valid credential yet. */
+export interface HttpListenerLimits {
+  /** Connections of all kinds. Each takes one file. */
+  readonly maxConnections: number;
+  /** The memory of all strangers, with their unread responses. They get at most half of the connections. */
+  readonly strangerBytes: number;
+  /** How long a connection may stay a stranger. */
+  readonly strangerMs: number;
+  /** The time limit for the first complete header, including the TLS handshake. */
+  readonly firstRequestMs: number;
+  /** How long a connection may go without a request, even if bytes arrive. */
+  readonly idleMs: number;
+  /** How long a client may leave pending output unread. */
+  readonly stallMs: number;
+  /** The interval between two checks of these limits. */
+  readonly sweepIntervalMs: number;
+}
+
+/** The default limits. */
+export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
+  maxConnections: 4096,
+  strangerBytes: 32 << 20,
+  strangerMs: Infinity,
+  firstRequestMs: 10_000,
+  idleMs: 60_000,
+  stallMs: 30_000,
+  sweepIntervalMs: 1000,
+};
+
+/** The memory of a connection with TLS and an unfinished header. */
+export const CONNECTION_BYTES = 80 << 10;
+/** One address may have this share of the strangers' memory. */
+const ADDRESS_SHARE = 0.75;
+
+/**
+ * The memory of a closed TLS connection returns only with a full garbage collection. So there is a rate limit on those
+ * that never show a credential: a burst and a rate for one address, and for all.
+ */
+const TLS_STRANGERS = { burst: 200, perSecond: 40, allFactor: 2 };
+const ALL_HOSTS = "";
+
+/** Why the server closed a connection. */
+type DisconnectReason =
+  /** The client sent no complete header, or no credential, in time. */
+  | "no_request"
+  /** The connection had no request for too long. */
+  | "idle"
+  /** The client stopped reading the response. */
+  | "stalled"
+  /** There was no room, and its address had the most. */
+  | "displaced"
+  /** Its address has made too many connections without a credential. */
+  | "too_often";
+
+/** A listener's current connections and its cumulative disconnects. */
+export interface HttpListenerStats {
+  readonly connections: number;
+  readonly cuts: Readonly<Record<DisconnectReason, number>>;
+}
+
+/** The state needed to enforce the limits on one connection. */
+export interface HttpConnection {
+  /** The caller's address. */
+  readonly host: string;
+  readonly sinceMs: number;
+  readonly close: () => void;
+  hasTls: boolean;
+  /** The number of active requests. */
+  active: number;
+  /** When its last request ended; null before the first. */
+  idleSinceMs: number | null;
+  /** When the client stopped reading; null while it reads. */
+  stalledSinceMs: number | null;
+}
+
+/** Connections with a weight each, by address. */
+class Pool {
+  readonly #hosts = new Map<
+    string,
+    { weight: number; readonly members: Set<HttpConnection> }
+  >();
+  readonly weights = new Map<HttpConnection, number>();
+  total = 0;
+
+  weightOf(host: string): number {
+    return this.#hosts.get(host)?.weight ?? 0;
+  }
+
+  /** Adds a connection, or changes its weight by this much. One without weight leaves. */
+  add(connection: HttpConnection, weight: number): void {
+    const host = this.#hosts.get(connection.host) ??
+      { weight: 0, members: new Set() };
+    const own = (this.weights.get(connection) ?? 0) + weight;
+    this.total += weight;
+    host.weight += weight;
+    this.weights.set(connection, own);
+    this.#hosts.set(connection.host, host);
+    host.members.add(connection);
+    if (own > 0) return;
+    this.weights.delete(connection);
+    host.members.delete(connection);
+    if (host.members.size === 0) this.#hosts.delete(connection.host);
+  }
+
+  delete(connection: HttpConnection): boolean {
+    const weight = this.weights.get(connection);
+    if (weight !== undefined) this.add(connection, -weight);
+    return weight !== undefined;
+  }
+
+  /** The oldest connection of the address with the highest rank, if possible one without an active request. */
+  victim(
+    rank: (host: string, weight: number) => number,
+  ): HttpConnection | undefined {
+    let [highest, members] = [-Infinity, new Set<HttpConnection>()];
+    for (const [host, one] of this.#hosts) {
+      const own = rank(host, one.weight);
+      if (own > highest) [highest, members] = [own, one.members];
+    }
+    const isWaiting = ({ active, stalledSinceMs }: HttpConnection): boolean =>
+      active === 0 || stalledSinceMs !== null;
+    return members.values().find(isWaiting) ?? members.values().next().value;
+  }
+}
+
+/** The connections of an HTTP listener. Strangers displace only strangers, so a flood costs no client that was there. */
+export class ConnectionTable {
+  readonly #limits: HttpListenerLimits;
+  readonly #strangers = new Pool();
+  readonly #trusted = new Pool();
+  readonly #cuts = {
+    no_request: 0,
+    idle: 0,
+    stalled: 0,
+    displaced: 0,
+    too_often: 0,
+  };
+  /** By address, the strangers with TLS that have left, less what the rate has allowed since. */
+  readonly #departed = new Map<string, number>();
+  #sweptAtMs = 0;
+  readonly #maxStrangerBytes: number;
+  readonly #maxTrusted: number;
+
+  constructor(limits: HttpListenerLimits) {
+    this.#limits = limits;
+    const places = Math.floor(
+      Math.min(
+        limits.maxConnections / 2,
+        limits.strangerBytes / CONNECTION_BYTES,
+      ),
+    );
+    this.#maxStrangerBytes = places * CONNECTION_BYTES;
+    this.#maxTrusted = limits.maxConnections - places;
+  }
+
+  all(): HttpConnection[] {
+    return [...this.#strangers.weights.keys(), ...this.#trusted.weights.keys()];
+  }
+
+  stats(): HttpListenerStats {
+    return {
+      connections: this.#strangers.weights.size + this.#trusted.total,
+      cuts: this.#cuts,
+    };
+  }
+
+  /** Adds a stranger, and makes room for it. */
+  add(host: string, nowMs: number, close: () => void): HttpConnection {
+    const connection = {
+      host,
+      sinceMs: nowMs,
+      close,
+      hasTls: false,
+      active: 0,
+      idleSinceMs: null,
+      stalledSinceMs: null,
+    };
+    this.#strangers.add(connection, CONNECTION_BYTES);
+    this.#displaceStrangers(host);
+    return connection;
+  }
+
+  /** Counts bytes that wait for a stranger. A negative number releases them. */
+  hold(connection: HttpConnection, bytes: number): void {
+    if (!this.#strangers.weights.has(connection)) return;
+    this.#strangers.add(connection, bytes);
+    this.#displaceStrangers(connection.host);
+  }
+
+  /** Records that a connection has shown a valid credential. */
+  trust(connection: HttpConnection): void {
+    if (!this.#strangers.delete(connection)) return;
+    this.#trusted.add(connection, 1);
+    if (this.#trusted.total <= this.#maxTrusted) return;
+    this.#cut(this.#trusted.victim((_, weight) => weight), "displaced");
+  }
+
+  delete(connection: HttpConnection): void {
+    const heldBytes = this.#strangers.weights.get(connection) ?? 0;
+    if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
+    else if (connection.hasTls) {
+      // One that leaves responses unread leaves more garbage, and counts as several.
+      const count = heldBytes / CONNECTION_BYTES;
+      for (const host of [connection.host, ALL_HOSTS]) {
+        this.#departed.set(host, (this.#departed.get(host) ?? 0) + count);
+      }
+    }
+  }
+
+  /** Closes a new connection that may not begin TLS, and returns whether it may. An address that was quiet always may. */
+  admitHandshake(connection: HttpConnection): boolean {
+    const { burst, allFactor } = TLS_STRANGERS;
+    const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) =>
+      this.#departed.get(host)
+    );
+    const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
+    if (!isAdmitted) this.#cut(connection, "too_often");
+    return connection.hasTls = isAdmitted;
+  }
+
+  /** Closes the connections that have exceeded a time limit. */
+  closeExpired(nowMs: number): void {
+    const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
+    const { perSecond, allFactor } = TLS_STRANGERS;
+    for (const [host, count] of this.#departed) {
+      const left = count -
+        (host === ALL_HOSTS ? allFactor : 1) * perSecond *
+          (nowMs - this.#sweptAtMs) / 1000;
+      if (left > 0) this.#departed.set(host, left);
+      else this.#departed.delete(host);
+    }
+    this.#sweptAtMs = nowMs;
+    for (const connection of this.all()) {
+      const { sinceMs, active, idleSinceMs, stalledSinceMs } = connection;
+      const isNew = active === 0 && idleSinceMs === null;
+      const limitMs = Math.min(
+        isNew ? firstRequestMs : Infinity,
+        this.#strangers.weights.has(connection) ? strangerMs : Infinity,
+      );
+      if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) {
+        this.#cut(connection, "stalled");
+      } else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
+      else if (active === 0 && nowMs - (idleSinceMs ?? nowMs) > idleMs) {
+        this.#cut(connection, "idle");
+      }
+    }
+  }
+
+  /** An address that also has trusted connections comes last, so that many small addresses can't keep a member out. */
+  #displaceStrangers(grown: string): void {
+    const [strangers, max] = [this.#strangers, this.#maxStrangerBytes];
+    while (strangers.weightOf(grown) > ADDRESS_SHARE * max) {
+      this.#cut(strangers.victim((host) => +(host === grown)), "displaced");
+    }
+    while (strangers.total > max) {
+      const rank = (host: string, bytes: number): number =>
+        this.#trusted.weightOf(host) > 0 && bytes < max / 4
+          ? bytes - max
+          : bytes;
+      this.#cut(strangers.victim(rank), "displaced");
+    }
+  }
+
+  #cut(connection: HttpConnection | undefined, reason: DisconnectReason): void {
+    if (!connection) return;
+    this.#cuts[reason] += 1;
+    this.delete(connection);
+    connection.close();
+  }
+}

@@ -1,0 +1,255 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import type {
+  BeginRawResponse,
+  RawConnection,
+  RawResponse,
+} from "../../../base/mod.ts";
+import {
+  connect,
+  readAll,
+  untilListener,
+  withHttpListener,
+  writeToListener,
+} from "../../../tests/kits/server/http/listener_kit.ts";
+
+const GET = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
+
+/** A body that a test writes, and knows the end of. */
+function createBody(): {
+  readonly body: ReadableStream<Uint8Array>;
+  send(text: string): void;
+  end(): void;
+  isCancelled(): boolean;
+} {
+  let sink: ReadableStreamDefaultController<Uint8Array> | null = null;
+  let isCancelled = false;
+  const body = new ReadableStream<Uint8Array>({
+    start(controller): void {
+      sink = controller;
+    },
+    cancel(): void {
+      isCancelled = true;
+    },
+  });
+  return {
+    body,
+    send: (text) => sink?.enqueue(new TextEncoder().encode(text)),
+    end: () => sink?.close(),
+    isCancelled: () => isCancelled,
+  };
+}
+
+async function readSome(conn: Deno.Conn): Promise<string> {
+  const buffer = new Uint8Array(4096);
+  const count = await conn.read(buffer);
+  return new TextDecoder().decode(buffer.subarray(0, count ?? 0));
+}
+
+Deno.test("a streamed answer arrives piece by piece", () => {
+  const { body, send, end } = createBody();
+  return withHttpListener(
+    {},
+    (request) =>
+      new Response(body, {
+        headers: { "x-from": `${request.headers.get("x")}` },
+      }),
+    async (httpListener) => {
+      using conn = await connect(httpListener);
+      await writeToListener(
+        conn,
+        "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n",
+      );
+      const head = await readSome(conn);
+      assertMatch(head, /^HTTP\/1\.1 200 /);
+      assertMatch(head, /x-from: y\r\n/);
+      for (const chunk of ["one", "two"]) {
+        send(chunk);
+        assertEquals(await readSome(conn), chunk);
+      }
+      end();
+      assertEquals(await readAll(conn), "");
+    },
+  );
+});
+
+Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
+  const { body, isCancelled } = createBody();
+  return withHttpListener(
+    {},
+    () => new Response(body),
+    async (httpListener) => {
+      const conn = await connect(httpListener);
+      await writeToListener(conn, GET);
+      await readSome(conn);
+      conn.close();
+      await untilListener("the body is cancelled", isCancelled);
+      await untilListener(
+        "its place is free",
+        () => httpListener.stats().connections === 0,
+      );
+    },
+  );
+});
+
+Deno.test("who hangs up without a whole request leaves its place at once", () =>
+  withHttpListener(
+    {},
+    () => new Response(null),
+    async (httpListener) => {
+      const conns: Deno.Conn[] = [];
+      for (
+        const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]
+      ) {
+        const conn = await connect(httpListener);
+        conns.push(conn);
+        await writeToListener(conn, text);
+        if (text.endsWith("\n")) await readSome(conn);
+      }
+      await untilListener(
+        "all are in",
+        () => httpListener.stats().connections === 3,
+      );
+      for (const conn of conns) conn.close();
+      await untilListener(
+        "all have left",
+        () => httpListener.stats().connections === 0,
+      );
+      assertEquals(httpListener.stats().cuts.no_request, 0);
+    },
+  ));
+
+Deno.test("a request whose caller hangs up before the answer is aborted", () => {
+  const { body, isCancelled } = createBody();
+  const asked = Promise.withResolvers<void>();
+  return withHttpListener({}, async (request) => {
+    asked.resolve();
+    await new Promise((resolve) =>
+      request.signal.addEventListener("abort", resolve)
+    );
+    return new Response(body);
+  }, async (httpListener) => {
+    const conn = await connect(httpListener);
+    await writeToListener(conn, GET);
+    await asked.promise;
+    conn.close();
+    await untilListener("the body is cancelled", isCancelled);
+  });
+});
+
+Deno.test("a request that fails ends its connection, and frees its place", () =>
+  withHttpListener({}, () => {
+    throw new Error("It fails");
+  }, async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(conn, GET);
+    assertEquals(await readAll(conn), "");
+    await untilListener(
+      "its place is free",
+      () => httpListener.stats().connections === 0,
+    );
+  }));
+
+/** A raw answer that a test writes. */
+function createRaw(): {
+  readonly begin: BeginRawResponse;
+  send(text: string): boolean;
+  end(): void;
+  rooms(): number;
+  isEnded(): boolean;
+} {
+  let line: RawConnection | null = null;
+  let rooms = 0;
+  let ended = false;
+  return {
+    begin(given): RawResponse {
+      line = given;
+      return {
+        hasRoom: () => rooms += 1,
+        ended: () => ended = true,
+      };
+    },
+    send: (text) => line?.write(new TextEncoder().encode(text)) ?? false,
+    end: () => line?.end(),
+    rooms: () => rooms,
+    isEnded: () => ended,
+  };
+}
+
+Deno.test("a raw answer comes behind its head, piece by piece, until whoever writes it ends it", () => {
+  const { begin, send, end, rooms, isEnded } = createRaw();
+  return withHttpListener({}, (_request, { answerRaw }) => {
+    answerRaw(begin);
+    return new Response(null, { headers: { "x-kind": "raw" } });
+  }, async (httpListener) => {
+    const conn = await connect(httpListener);
+    await writeToListener(conn, GET);
+    const head = await readSome(conn);
+    assertMatch(head, /^HTTP\/1\.1 200 .*x-kind: raw\r\n.*\r\n\r\n$/s);
+    assertMatch(head, /connection: close/i);
+    assertEquals(rooms(), 1);
+    for (const chunk of ["one", "two"]) {
+      assertEquals(send(chunk), true);
+      assertEquals(await readSome(conn), chunk);
+    }
+    send("last");
+    end();
+    assertEquals(await readAll(conn), "last");
+    await untilListener("it is told", isEnded);
+    conn.close();
+    await untilListener(
+      "its place is free",
+      () => httpListener.stats().connections === 0,
+    );
+  });
+});
+
+Deno.test("a raw answer is told that its caller has hung up, also when that was before it began", async () => {
+  for (const isLate of [false, true]) {
+    const { begin, isEnded } = createRaw();
+    const asked = Promise.withResolvers<void>();
+    await withHttpListener({}, async ({ signal }, { answerRaw }) => {
+      answerRaw(begin);
+      asked.resolve();
+      if (isLate) {
+        await new Promise((resolve) =>
+          signal.addEventListener("abort", resolve)
+        );
+      }
+      return new Response(null);
+    }, async (httpListener) => {
+      const conn = await connect(httpListener);
+      await writeToListener(conn, GET);
+      await asked.promise;
+      if (!isLate) await readSome(conn);
+      conn.close();
+      await untilListener("it is told", isEnded);
+    });
+  }
+});
+
+Deno.test("a raw answer is told when there is no room and when there is again, and cut when there is none for long", () => {
+  const { begin, send, rooms, isEnded } = createRaw();
+  const much = "x".repeat(1 << 20);
+  return withHttpListener(
+    { stallMs: 500 },
+    (_request, { answerRaw }) => {
+      answerRaw(begin);
+      return new Response(null);
+    },
+    async (httpListener) => {
+      using conn = await connect(httpListener);
+      await writeToListener(conn, GET);
+      await readSome(conn);
+      let sent = 0;
+      for (let hasRoom = true; hasRoom; sent++) hasRoom = send(much);
+      for (let left = sent << 20; left > 0;) {
+        left -= (await readSome(conn)).length;
+      }
+      await untilListener("there is room again", () => rooms() === 2);
+      assertEquals(isEnded(), false);
+      for (let n = 0; n < 32; n++) send(much);
+      await untilListener("it is cut", isEnded);
+      assertEquals(httpListener.stats().cuts.stalled, 1);
+    },
+  );
+});

@@ -1,0 +1,216 @@
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { systemClock } from "../../../base/mod.ts";
+import {
+  connect,
+  createEndlessBody,
+  HOST,
+  readAll,
+  receivedText,
+  untilListener,
+  withHttpListener,
+  writeToListener,
+} from "../../../tests/kits/server/http/listener_kit.ts";
+import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
+import { HttpListener } from "./listener.ts";
+
+const hello = (): Response => new Response("hello");
+
+Deno.test("a handler learns the client's address, and reads a body of any kind", () =>
+  withHttpListener(
+    {},
+    async (request, { host }) =>
+      new Response(`${host} ${await new Response(request.body).text()}`),
+    async (httpListener) => {
+      for (
+        const rest of [
+          "content-length: 2\r\n\r\nab",
+          "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n",
+        ]
+      ) {
+        using conn = await connect(httpListener);
+        await writeToListener(
+          conn,
+          `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`,
+        );
+        assertMatch(await readAll(conn), new RegExp(`${HOST} ab`));
+      }
+    },
+  ));
+
+Deno.test("HTTP/2 is not served, because its streams would each hold a response", () =>
+  withHttpListener({}, hello, async (_listener, url) => {
+    using client = Deno.createHttpClient({ http1: false, http2: true });
+    await assertRejects(() => receivedText(url, client));
+  }));
+
+Deno.test("strangers that do not read lose their responses, and a client with a token keeps its own", () => {
+  const large = "x".repeat(8 << 20);
+  return withHttpListener({}, ({ url }, { trust }) => {
+    if (url.endsWith("/token")) trust();
+    return new Response(large, {
+      headers: { "content-length": `${large.length}` },
+    });
+  }, async (httpListener) => {
+    using stack = new DisposableStack();
+    const ask = async (path: string): Promise<Deno.Conn> => {
+      const conn = stack.use(await connect(httpListener));
+      await writeToListener(conn, `GET ${path} HTTP/1.0\r\n\r\n`);
+      return conn;
+    };
+    const trusted = await ask("/token");
+    for (let n = 0; n < 6; n++) await ask("/");
+    await untilListener(
+      "strangers are displaced",
+      () => httpListener.stats().cuts.displaced >= 5,
+    );
+    assert((await readAll(trusted)).endsWith(large));
+  });
+});
+
+Deno.test("a client that pipelines without reading is disconnected", () =>
+  withHttpListener({}, () => new Promise(() => {}), async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(
+      conn,
+      "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200),
+    );
+    assertEquals(await readAll(conn), "");
+  }));
+
+Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () =>
+  withHttpListener(
+    { firstRequestMs: 150 },
+    hello,
+    async (httpListener, url, client) => {
+      using conn = await connect(httpListener);
+      let isOver = false;
+      const dripping = (async () => {
+        await writeToListener(conn, "GET / HTTP/1.1\r\nx-drip: ");
+        while (!isOver) {
+          await writeToListener(conn, "a").catch(() => {});
+          assertEquals(await receivedText(url, client), "hello");
+        }
+      })();
+      assertEquals(await readAll(conn), "");
+      isOver = true;
+      await dripping;
+      assertEquals(httpListener.stats().cuts.no_request, 1);
+    },
+  ));
+
+Deno.test("a connection that brings no second request is let go, one with an answer under way is not", () => {
+  const held = Promise.withResolvers<Response>();
+  return withHttpListener(
+    { idleMs: 100 },
+    (request) => request.url.endsWith("/held") ? held.promise : hello(),
+    async (httpListener, url, client) => {
+      const answer = receivedText(`${url}held`, client);
+      using conn = await connect(httpListener);
+      await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
+      assertMatch(await readAll(conn), /hello/);
+      assertEquals(httpListener.stats().cuts.idle, 1);
+      held.resolve(new Response("late"));
+      assertEquals(await answer, "late");
+    },
+  );
+});
+
+Deno.test("who never reads is cut, and no more waits for him than sockets hold", () => {
+  const { answer, sentBytes, isCancelled } = createEndlessBody();
+  return withHttpListener({ stallMs: 200 }, answer, async (httpListener) => {
+    using conn = await connect(httpListener);
+    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    await untilListener("the stream is cancelled", isCancelled);
+    assertEquals(httpListener.stats().cuts.stalled, 1);
+    assert(sentBytes() < 64 << 20, `${sentBytes()} bytes were taken`);
+  });
+});
+
+Deno.test("a crowd that asks nothing keeps nobody out", () =>
+  withHttpListener({ maxConnections: 8 }, hello, async (httpListener, url) => {
+    const crowd: Deno.Conn[] = [];
+    try {
+      for (let n = 0; n < 40; n++) crowd.push(await connect(httpListener));
+      using client = Deno.createHttpClient({});
+      assertEquals(await receivedText(url, client), "hello");
+      assert(httpListener.stats().connections <= 8);
+      assert(httpListener.stats().cuts.displaced >= 32);
+    } finally {
+      for (const conn of crowd) conn.close();
+    }
+  }));
+
+Deno.test("it listens on no other port", () =>
+  withHttpListener({}, hello, async ({ address }) => {
+    assertEquals(await Array.fromAsync(listeningPorts()), [address.port]);
+  }));
+
+/** The ports of loopback at which this very process listens. */
+async function* listeningPorts(): AsyncGenerator<number> {
+  const own = new Set<string>();
+  for await (const { name } of Deno.readDir("/proc/self/fd")) {
+    const target = await Deno.readLink(`/proc/self/fd/${name}`).catch(() => "");
+    own.add(/^socket:\[(\d+)\]$/.exec(target)?.[1] ?? "");
+  }
+  const table = await Deno.readTextFile("/proc/self/net/tcp");
+  for (const line of table.split("\n").slice(1)) {
+    const [, local = "", , state, , , , , , inode = ""] = line.trim().split(
+      /\s+/,
+    );
+    if (state !== "0A" || !own.has(inode)) continue;
+    yield parseInt(local.split(":")[1] ?? "", 16);
+  }
+}
+
+Deno.test("shutdown lets what was answered go out whole, and takes nobody in", () => {
+  const large = "x".repeat(4 << 20);
+  return withHttpListener(
+    {},
+    () => new Response(large),
+    async (httpListener, url, client) => {
+      using conn = await connect(httpListener);
+      await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
+      await untilListener(
+        "the answer is under way",
+        () => httpListener.stats().connections > 0,
+      );
+      const first = new Uint8Array(1024);
+      const count = await conn.read(first) ?? 0;
+      const ending = httpListener.shutdown();
+      const text = await readAll(conn);
+      await ending;
+      assert(text.length + count > large.length);
+      await assertRejects(() => receivedText(url, client));
+    },
+  );
+});
+
+Deno.test("a listener says which port is taken", () =>
+  withHttpListener({}, hello, async ({ address }) => {
+    const { port } = address;
+    await assertRejects(
+      () =>
+        HttpListener.open({
+          where: { host: HOST, port },
+          handler: hello,
+          limits: HTTP_LISTENER_LIMITS,
+          clock: systemClock(),
+        }),
+      Error,
+      `Can't listen at ${HOST}:${port}`,
+    );
+  }));
+
+Deno.test("a body that is read only in part does not block the next request", () =>
+  withHttpListener({}, async ({ body }) => {
+    for await (const _chunk of body ?? []) break;
+    return hello();
+  }, async (httpListener) => {
+    using conn = await connect(httpListener);
+    const body = "x".repeat(1 << 20);
+    await writeToListener(
+      conn,
+      `POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}GET / HTTP/1.0\r\n\r\n`,
+    );
+    assertEquals((await readAll(conn)).match(/hello/g)?.length, 2);
+  }));

@@ -1,0 +1,203 @@
+import { createWaker, systemClock } from "../../../base/mod.ts";
+import type { EventJournal, NodeEvent } from "../observe/event_journal.ts";
+import { Problem } from "./problem.ts";
+
+/** The interval of keep-alive messages to a subscriber. */
+const KEEP_ALIVE_INTERVAL_MS = 5000;
+
+/** How a source notifies a stream. */
+export interface StreamListener {
+  /** The source may have new messages. */
+  changed(): void;
+  /** A keep-alive message is due. */
+  tick(): void;
+}
+
+/** A cursor into a journal or a history. */
+interface StreamSource<T> {
+  readonly first: T;
+  /** Advances the cursor. Returns no messages if there is nothing new. Calls `end` to close the stream. */
+  next(end: (last?: T) => void): readonly T[];
+  /** The keep-alive message; null if the client wants none. */
+  keepAlive(): T | null;
+  /** Returns a last message if the stream must close now, even if the client is not reading. */
+  mustEnd?(): T | null;
+  /** Returns a function that unsubscribes. */
+  subscribe(listener: StreamListener): () => void;
+  /** Aborted when the client disconnects. */
+  readonly signal: AbortSignal;
+}
+
+/** Creates a pull stream. It reads the source only when the client reads, so a slow client needs no queue. */
+export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
+  const { signal } = source;
+  const waker = createWaker(systemClock());
+  let out: ReadableStreamDefaultController<T>;
+  let unsubscribe: () => void;
+  let isEnded = false;
+  let isDue = false;
+
+  const release = (): void => {
+    if (isEnded) return;
+    isEnded = true;
+    unsubscribe();
+    signal.removeEventListener("abort", changed);
+    waker.wake();
+  };
+  const end = (last?: T): void => {
+    if (isEnded) return;
+    if (last !== undefined) out.enqueue(last);
+    out.close();
+    release();
+  };
+  const changed = (): void => {
+    if (signal.aborted) return end();
+    const last = source.mustEnd?.() ?? null;
+    if (last !== null) end(last);
+    waker.wake();
+  };
+  const tick = (): void => {
+    isDue = true;
+    changed();
+  };
+
+  return new ReadableStream<T>({
+    start(controller): void {
+      out = controller;
+      unsubscribe = source.subscribe({ changed, tick });
+      signal.addEventListener("abort", changed);
+      out.enqueue(source.first);
+      changed();
+    },
+    async pull(): Promise<void> {
+      while (!isEnded) {
+        const messages = source.next(end);
+        for (const message of messages) out.enqueue(message);
+        if (isEnded || messages.length > 0) return;
+        const keepAlive = isDue ? source.keepAlive() : null;
+        isDue = false;
+        if (keepAlive !== null) return out.enqueue(keepAlive);
+        await waker.sleep();
+      }
+    },
+    cancel: release,
+  });
+}
+
+/** Formats the messages of an event stream. */
+export interface EventStreamFormat<T> {
+  /** The first message. The subscriber has all events up to `after`. */
+  started(after: number): T;
+  /** An event; null if it is filtered out. */
+  event(event: NodeEvent): T | null;
+  /** A gap of `count` events (null if unknown). The stream continues after `after`. */
+  lost(count: number | null, after: number): T;
+  alive(): T;
+  stopping(): T;
+}
+
+/** The options of one subscription. */
+interface EventStreamOptions<T> {
+  readonly journal: EventJournal;
+  /** The sequence number of the last event that the subscriber has. */
+  readonly after: number;
+  /**
+   * Whether the subscriber's last event came from another journal.
+   *
+   * @default {false}
+   */
+  readonly isStranger?: boolean;
+  /** Whether the stream ends after the retained events. */
+  readonly once: boolean;
+  /** Aborted when the subscriber disconnects. */
+  readonly signal: AbortSignal;
+  /** Aborted when the node stops. */
+  readonly stopSignal: AbortSignal;
+  readonly format: EventStreamFormat<T>;
+}
+
+/** Serves a journal's subscribers. Each is only a cursor into the journal, without a queue. */
+export interface EventSubscribers {
+  follow<T>(options: EventStreamOptions<T>): ReadableStream<T>;
+}
+
+/**
+ * Creates an empty set of subscribers.
+ *
+ * @param max The maximum number of concurrent subscribers.
+ */
+export function createEventSubscribers(max: number): EventSubscribers {
+  const state = { count: 0 };
+  return {
+    follow: (options) => {
+      if (state.count >= max) {
+        throw new Problem(
+          "busy",
+          `${max} clients follow this node's events; end some, or ask another node`,
+          { headers: { "retry-after": "1" } },
+        );
+      }
+      return createEventStream(state, options);
+    },
+  };
+}
+
+interface JournalCursor {
+  after: number;
+  /** Whether the cursor came from another journal and the gap is not reported yet. */
+  isForeign: boolean;
+}
+
+/** Returns the next message, or null if there is none. */
+function nextChunk<T>(
+  { journal, format }: EventStreamOptions<T>,
+  cursor: JournalCursor,
+): T | null {
+  const oldest = journal.oldest();
+  if (cursor.isForeign || cursor.after + 1 < oldest) {
+    const count = cursor.isForeign ? null : oldest - cursor.after - 1;
+    cursor.isForeign = false;
+    cursor.after = oldest - 1;
+    return format.lost(count, cursor.after);
+  }
+  while (cursor.after < journal.last()) {
+    cursor.after += 1;
+    const event = journal.at(cursor.after);
+    const told = event ? format.event(event) : null;
+    if (told !== null) return told;
+  }
+  return null;
+}
+
+function createEventStream<T>(
+  state: { count: number },
+  options: EventStreamOptions<T>,
+): ReadableStream<T> {
+  const { journal, format, signal, stopSignal, once } = options;
+  const { after, isStranger = false } = options;
+  const cursor: JournalCursor = { after, isForeign: isStranger };
+  return followStream({
+    signal,
+    first: format.started(after),
+    keepAlive: () => format.alive(),
+    next: (end) => {
+      const chunk = nextChunk(options, cursor);
+      if (chunk !== null) return [chunk];
+      if (stopSignal.aborted) end(format.stopping());
+      else if (once) end();
+      return [];
+    },
+    subscribe: ({ changed, tick }) => {
+      state.count += 1;
+      const unsubscribe = journal.onEvent(changed);
+      const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
+      stopSignal.addEventListener("abort", changed);
+      return () => {
+        state.count -= 1;
+        unsubscribe();
+        clearInterval(timer);
+        stopSignal.removeEventListener("abort", changed);
+      };
+    },
+  });
+}

@@ -1,0 +1,39 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import { Problem } from "../http/problem.ts";
+import { createMetricsPage } from "./routes.ts";
+
+const STRANGER = {
+  from: "10.0.0.9",
+  identity: { caller: "nobody", right: null },
+} as const;
+
+Deno.test("however many ask for the measurements, they are written once a second, and few get them", async () => {
+  let written = 0;
+  let nowMs = 0;
+  const page = createMetricsPage(() => `text ${++written}`, () => nowMs);
+  const askMany = async (): Promise<number> => {
+    let refused = 0;
+    for (let n = 0; n < 500; n++) {
+      try {
+        assertEquals(await page.read(STRANGER), `text ${written}`);
+      } catch (error) {
+        if (!(error instanceof Problem)) throw error;
+        assertEquals([error.code, error.status], ["busy", 429]);
+        refused += 1;
+      }
+    }
+    return refused;
+  };
+  assertEquals([await askMany(), written], [450, 1]);
+  nowMs = 999;
+  assertThrows(() => page.read(STRANGER), Problem);
+  await page.read({ ...STRANGER, from: "10.0.0.1" });
+  await page.read({
+    ...STRANGER,
+    identity: { caller: "token a", right: "read" },
+  });
+  nowMs = 1000;
+  assertEquals([await askMany(), written], [450, 2]);
+  page.invalidate();
+  assertEquals(await page.read(STRANGER), "text 3");
+});

@@ -1,0 +1,244 @@
+import { constants, open } from "node:fs/promises";
+import { lchownSync } from "node:fs";
+import { isAbsolute, join, resolve } from "node:path";
+import {
+  nullIfMissing,
+  type OsAccount,
+  syncPath,
+  writeAll,
+} from "../../../base/mod.ts";
+
+/** More symlinks in one path count as a loop. */
+const MAX_LINKS = 40;
+const GROUP_WRITES = 0o020;
+const OTHERS_WRITE = 0o002;
+const STICKY = 0o1000;
+/** Trusts only root. */
+export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
+
+/**
+ * As root, creates a directory and makes a user its owner. Does nothing if any user but root can change a part of the
+ * path: the user must then create it without root's help.
+ *
+ * @param path The directory.
+ * @param account The new owner.
+ * @returns Whether it was made.
+ */
+export async function makeDirectoryFor(
+  path: string,
+  account: OsAccount,
+): Promise<boolean> {
+  const resolved = await resolveTrustedPath(path, ROOT_ONLY);
+  if (resolved.kind !== "missing") return false;
+  let at = resolved.path;
+  for (const name of resolved.left) {
+    await Deno.mkdir(at, { mode: 0o755 });
+    at = join(at, name);
+  }
+  await Deno.mkdir(at, { mode: 0o700 });
+  chownToAccount(at, account);
+  return true;
+}
+
+/**
+ * As root, gives an empty directory, such as a new volume, to a user. Does nothing if the directory has content, or if
+ * any user but root can change a part of the path.
+ *
+ * @param path The directory.
+ * @param account The new owner.
+ */
+export async function chownEmptyDirectory(
+  path: string,
+  account: OsAccount,
+): Promise<void> {
+  const resolved = await resolveTrustedPath(path, ROOT_ONLY);
+  if (resolved.kind !== "there" || !resolved.info.isDirectory) return;
+  const entries = await Array.fromAsync(Deno.readDir(resolved.path));
+  if (entries.some(({ name }) => name !== "lost+found")) return;
+  chownToAccount(resolved.path, account);
+}
+
+/**
+ * As root, changes the owner of a file without following a symlink.
+ *
+ * @param path The file, in a directory that only root can change.
+ * @param account The user.
+ */
+export function chownToAccount(path: string, { uid, gid }: OsAccount): void {
+  lchownSync(path, uid, gid);
+}
+
+/** A file of a node's configuration directory. */
+export interface NewConfigFile {
+  readonly name: string;
+  readonly text: string;
+  readonly readers: "everybody" | "node";
+}
+
+/**
+ * Creates a configuration directory if it is missing.
+ *
+ * @param path An absolute path.
+ * @throws {Error} If this process is root, and another user can change the path.
+ */
+export async function makeConfigDirectory(path: string): Promise<void> {
+  if (Deno.uid() !== 0) {
+    return await Deno.mkdir(path, { recursive: true, mode: 0o755 });
+  }
+  const resolved = await resolveTrustedPath(path, ROOT_ONLY);
+  if (resolved.kind === "there") return;
+  if (resolved.kind === "others") {
+    throw new Error(
+      `Others can change ${resolved.path}, so root writes no secrets below it: choose another --dir, or run pgraft init without root`,
+    );
+  }
+  let at = resolved.path;
+  for (const name of ["", ...resolved.left]) {
+    at = join(at, name);
+    await Deno.mkdir(at, { mode: 0o755 });
+    // The node's user must get in, whatever root's umask is.
+    await Deno.chmod(at, 0o755);
+  }
+}
+
+/**
+ * Creates files in order and syncs them. Follows no link, replaces nothing, and removes them again if one fails.
+ *
+ * @param directory A directory of {@linkcode makeConfigDirectory}.
+ * @param files The files.
+ * @param account For root, the node's user, whose group may read the files. Else null.
+ */
+export async function createConfigFiles(
+  directory: string,
+  files: readonly NewConfigFile[],
+  account: OsAccount | null,
+): Promise<void> {
+  await using undo = new AsyncDisposableStack();
+  const privateMode = account ? 0o640 : 0o600;
+  for (const { name, text, readers } of files) {
+    const path = join(directory, name);
+    using file = await Deno.open(path, {
+      write: true,
+      createNew: true,
+      mode: 0o600,
+    });
+    undo.defer(() => Deno.remove(path));
+    if (account) chownToAccount(path, { ...account, uid: 0 });
+    await Deno.chmod(path, readers === "node" ? privateMode : 0o644);
+    await writeAll(file, text);
+    await file.sync();
+  }
+  await syncPath(directory);
+  undo.move();
+}
+
+/**
+ * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to
+ * a file of root's, and error messages would quote that file.
+ *
+ * @param path The file.
+ * @returns The file's text.
+ */
+export async function readTextAsRoot(path: string): Promise<string> {
+  const absolute = resolve(path);
+  const resolved = await resolveTrustedPath(absolute, ROOT_ONLY);
+  if (resolved.kind !== "others") return await Deno.readTextFile(absolute);
+  // Throws NotFound for a missing file, as the plain read does.
+  await Deno.lstat(absolute);
+  const file = await open(absolute, constants.O_RDONLY | constants.O_NONBLOCK);
+  try {
+    // Checked on the open file, so that the path cannot change in between.
+    const opened = await Deno.readLink(`/proc/self/fd/${file.fd}`);
+    const info = await file.stat();
+    if (opened === absolute && info.isFile() && info.nlink === 1) {
+      return await file.readFile("utf8");
+    }
+  } finally {
+    await file.close();
+  }
+  throw new Error(
+    `other users can change ${resolved.path}, and root follows no link there: name a regular file by its real path`,
+  );
+}
+
+/** The result of resolving a path through components that only trusted users can change. */
+type PathResolution =
+  | {
+    readonly kind: "there";
+    readonly path: string;
+    readonly info: Deno.FileInfo;
+  }
+  | {
+    readonly kind: "missing";
+    readonly path: string;
+    /** The remaining components below the missing one. */
+    readonly left: readonly string[];
+  }
+  /** An untrusted user can change this component. */
+  | { readonly kind: "others"; readonly path: string };
+
+/** The users and groups that may change a path. */
+export interface TrustedOwners {
+  readonly uids: readonly number[];
+  readonly gids: readonly number[];
+}
+
+/** Whether an untrusted user can change a file's content or a directory's entries. */
+function isWritableByUntrusted(
+  { uid, gid, mode, isDirectory }: Deno.FileInfo,
+  { uids, gids }: TrustedOwners,
+): boolean {
+  if (!uids.includes(uid ?? -1)) return true;
+  const bits = mode ?? 0;
+  // In a sticky directory, other users cannot rename or remove an entry that they do not own.
+  if (isDirectory && (bits & STICKY) !== 0) return false;
+  return (bits & OTHERS_WRITE) !== 0 ||
+    ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
+}
+
+/**
+ * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change.
+ *
+ * @param path The path.
+ * @param trusted The trusted users and groups.
+ * @returns The resolved path, or the component at which resolution stopped.
+ */
+export async function resolveTrustedPath(
+  path: string,
+  trusted: TrustedOwners,
+): Promise<PathResolution> {
+  let at = "/";
+  let left = partsOf(path);
+  for (let links = 0; links <= MAX_LINKS;) {
+    const info = await Deno.lstat(at);
+    if (isWritableByUntrusted(info, trusted)) {
+      return { kind: "others", path: at };
+    }
+    const [name, ...rest] = left;
+    if (name === undefined) return { kind: "there", path: at, info };
+    const next = join(at, name);
+    const found = await lstatIfExists(next);
+    if (found === null) return { kind: "missing", path: next, left: rest };
+    if (!trusted.uids.includes(found.uid ?? -1)) {
+      return { kind: "others", path: next };
+    }
+    if (found.isSymlink) {
+      links += 1;
+      const target = await Deno.readLink(next);
+      if (isAbsolute(target)) at = "/";
+      left = [...partsOf(target), ...rest];
+      continue;
+    }
+    at = next;
+    left = rest;
+  }
+  throw new Error(`"${path}" contains a loop of symbolic links: correct them`);
+}
+
+function partsOf(path: string): string[] {
+  return path.split("/").filter((part) => part !== "" && part !== ".");
+}
+
+async function lstatIfExists(path: string): Promise<Deno.FileInfo | null> {
+  return await nullIfMissing(Deno.lstat(path));
+}

@@ -1,0 +1,42 @@
+import { assertEquals, assertNotEquals } from "@std/assert";
+import { join } from "node:path";
+import { MAX_KEY_PAIRS } from "../../../raft/transport/mod.ts";
+import { openKeyRing } from "./access.ts";
+
+async function inDirectory(
+  run: (directory: string) => Promise<void>,
+): Promise<void> {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-keys-" });
+  try {
+    await run(directory);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
+
+Deno.test("openKeyRing() makes a key pair once, for its owner's eyes only", () =>
+  inDirectory(async (directory) => {
+    const first = await openKeyRing(directory);
+    const again = await openKeyRing(directory);
+    assertEquals(first.pairs().length, 1);
+    assertEquals(again.pairs(), first.pairs());
+    const { mode } = await Deno.stat(join(directory, "member_keys.json"));
+    assertEquals((mode ?? 0) & 0o777, 0o600);
+  }));
+
+Deno.test("next() makes a new key only when the members know the newest, and keeps some old ones", () =>
+  inDirectory(async (directory) => {
+    const ring = await openKeyRing(directory);
+    const first = await ring.next(undefined);
+    assertEquals(first, ring.pairs()[0]?.publicKey);
+    let listed = first;
+    for (let count = 0; count < MAX_KEY_PAIRS; count++) {
+      const next = await ring.next(listed);
+      assertNotEquals(next, listed);
+      // As long as nobody has listed it, it is offered again.
+      assertEquals(await ring.next(listed), next);
+      listed = next;
+    }
+    assertEquals(ring.pairs().length, MAX_KEY_PAIRS);
+    assertEquals((await openKeyRing(directory)).pairs(), ring.pairs());
+  }));

@@ -1,0 +1,105 @@
+import { invariant, present, shortLivedBytes } from "../../../base/mod.ts";
+import { DIGEST_BYTES } from "../http/problem.ts";
+import type { IdempotencyKey } from "./idempotency.ts";
+
+/** The parts of a node's replicated state. */
+export const STATE_PARTS = [
+  "kv",
+  "log",
+  "members",
+  "cluster",
+  "settings",
+  "sql",
+  "tokens",
+  "joins",
+  "schedule",
+  "archive",
+] as const;
+
+/** One of {@linkcode STATE_PARTS}. */
+export type StatePart = typeof STATE_PARTS[number];
+
+/** An operation for one of the parts. */
+export interface PartOperation {
+  readonly part: StatePart;
+  readonly once: IdempotencyKey | null;
+  /**
+   * The request's trace context. It does not affect the state.
+   *
+   * @default {null}
+   */
+  readonly mark?: Uint8Array | null;
+  readonly data: Uint8Array;
+}
+
+const IDEMPOTENCY_FLAG = 0x80;
+const TRACE_FLAG = 0x40;
+const PART_BITS = 0x3f;
+/** The trace ID, the span ID and the flags. */
+const TRACE_CONTEXT_BYTES = 25;
+
+/** Encodes an operation: a byte for the part, the optional idempotency key and trace context, then the data. */
+export function encodePartOperation(operation: PartOperation): Uint8Array {
+  const { part, once, mark = null, data } = operation;
+  const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
+  const header = mark ? onceEnd + TRACE_CONTEXT_BYTES : onceEnd;
+  const bytes = shortLivedBytes(header + data.length);
+  bytes[0] = STATE_PARTS.indexOf(part) | (once ? IDEMPOTENCY_FLAG : 0) |
+    (mark ? TRACE_FLAG : 0);
+  if (mark) {
+    invariant(mark.length === TRACE_CONTEXT_BYTES, "a mark has 25 bytes");
+    bytes.set(mark, onceEnd);
+  }
+  if (once) {
+    invariant(
+      once.key.length === DIGEST_BYTES &&
+        once.fingerprint.length === DIGEST_BYTES,
+      "a once-key has 16 bytes and 16 of a fingerprint",
+    );
+    bytes.set(once.key, 1);
+    bytes.set(once.fingerprint, 1 + DIGEST_BYTES);
+  }
+  bytes.set(data, header);
+  return bytes;
+}
+
+/** Decodes an operation; its data is a view. */
+export function decodePartOperation(bytes: Uint8Array): PartOperation {
+  const first = bytes[0] ?? 0xff;
+  const index = first & PART_BITS;
+  const part = present(
+    STATE_PARTS[index],
+    `part ${index} of the replicated state`,
+  );
+  const onceEnd = idempotencyKeyEnd(first);
+  const header = (first & TRACE_FLAG) === 0
+    ? onceEnd
+    : onceEnd + TRACE_CONTEXT_BYTES;
+  const data = bytes.subarray(header);
+  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, once: null, data };
+  return {
+    part,
+    once: {
+      key: bytes.subarray(1, 1 + DIGEST_BYTES),
+      fingerprint: bytes.subarray(1 + DIGEST_BYTES, onceEnd),
+    },
+    data,
+  };
+}
+
+function idempotencyKeyEnd(first: number): number {
+  return (first & IDEMPOTENCY_FLAG) === 0 ? 1 : 1 + 2 * DIGEST_BYTES;
+}
+
+/**
+ * Extracts the trace context from an encoded operation.
+ *
+ * @param bytes The output of {@linkcode encodePartOperation}.
+ * @returns A view of the trace context, or null if there is none.
+ */
+export function traceContextOf(bytes: Uint8Array): Uint8Array | null {
+  const first = bytes[0] ?? 0;
+  if ((first & TRACE_FLAG) === 0) return null;
+  const from = idempotencyKeyEnd(first);
+  return bytes.subarray(from, from + TRACE_CONTEXT_BYTES);
+}

@@ -1,0 +1,172 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { encodeKvOperation } from "../../kv/operation.ts";
+import {
+  createCallDeadline,
+  NO_CALL_DEADLINE,
+  Problem,
+  shortDigestOf,
+} from "../http/problem.ts";
+import { encodePartOperation, type PartOperation } from "./envelope.ts";
+import { IDEMPOTENCY_OK } from "./idempotency.ts";
+import { createNodeMachine, type NodeMachine } from "./machine.ts";
+import {
+  beginCall,
+  cancelChange,
+  type ProposePart,
+  proposeStep,
+} from "./propose.ts";
+
+const ID = "change 1";
+const KEY = shortDigestOf(ID);
+const PUT = {
+  part: "kv",
+  data: encodeKvOperation({
+    type: "put",
+    key: "a",
+    value: "b",
+    returnPrevious: false,
+  }),
+} as const;
+
+/** A group of one, and what it was proposed. */
+interface Group {
+  machine: NodeMachine;
+  readonly operations: PartOperation[];
+  readonly propose: ProposePart;
+}
+
+function createGroup(): Group {
+  const operations: PartOperation[] = [];
+  const group: Group = {
+    machine: createNodeMachine(),
+    operations,
+    propose: (operation) => {
+      operations.push(operation);
+      const data = encodePartOperation(operation);
+      const result = group.machine.applyOperation(
+        { kind: "custom", data },
+        operations.length,
+      );
+      return Promise.resolve(result);
+    },
+  };
+  return group;
+}
+
+/** Puts another machine in its place that was made from its snapshot. */
+function renew(group: Group): void {
+  const next = createNodeMachine();
+  const index = group.operations.length;
+  const restore = next.restoreFromSnapshot(index);
+  for (const piece of group.machine.createSnapshot(index)) restore.piece(piece);
+  restore.done();
+  group.machine = next;
+}
+
+function ordersOf<T>(items: readonly T[]): T[][] {
+  if (items.length === 0) return [[]];
+  return items.flatMap((first, i) =>
+    ordersOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest])
+  );
+}
+
+type Entry = readonly [what: string, run: (group: Group) => Promise<boolean>];
+
+/** An entry of the change; says whether it took effect. */
+function attempt(number: number): Entry {
+  const fingerprint = new Uint8Array(16).fill(number);
+  const once = { key: KEY, fingerprint };
+  const run = async ({ propose }: Group): Promise<boolean> =>
+    (await propose({ ...PUT, once }, {}))[0] === IDEMPOTENCY_OK;
+  return [`attempt ${number}`, run];
+}
+
+const CANCEL: Entry = [
+  "cancel",
+  ({ propose }) => cancelChange(propose, KEY, NO_CALL_DEADLINE),
+];
+
+Deno.test("a change and its cancellation: in all orders the first entry decides for good, over snapshots too", async () => {
+  for (const order of ordersOf([attempt(7), attempt(8), CANCEL, CANCEL])) {
+    for (let renewed = 0; renewed <= order.length; renewed++) {
+      const group = createGroup();
+      assertEquals(group.machine.change(KEY), { kind: "unknown" });
+      const isCancelled = order[0] === CANCEL;
+      const names = order.map(([name]) => name).join(", ");
+      for (const [at, [name, run]] of order.entries()) {
+        if (at === renewed) renew(group);
+        const expected = at === 0 || isCancelled && name === "cancel";
+        assertEquals(await run(group), expected, `${name} in ${names}`);
+        const kind = isCancelled ? "cancelled" : "committed";
+        assertEquals(group.machine.change(KEY), { kind }, names);
+        const effects = isCancelled ? 0 : 1;
+        assertEquals(group.machine.kv.revision(), effects, names);
+      }
+    }
+  }
+});
+
+function callOf(id: string | null): ReturnType<typeof createCallDeadline> {
+  return createCallDeadline({ nowMs: () => 0, endMs: 1, signal: null, id });
+}
+
+Deno.test("nothing of a call is committed once it was cancelled", async () => {
+  const group = createGroup();
+  await cancelChange(group.propose, KEY, NO_CALL_DEADLINE);
+  const steps = [
+    () => proposeStep(group.propose, PUT, callOf(ID)),
+    () => beginCall(group.propose, callOf(ID)),
+  ];
+  for (const step of steps) {
+    await assertRejects(step, Problem, "nothing happened");
+  }
+  assertEquals(group.machine.kv.revision(), 0);
+});
+
+Deno.test("only the first step of a call stands under its key, and each attempt takes its own steps", async () => {
+  const group = createGroup();
+  const { propose, operations } = group;
+  const end = callOf(ID);
+  await proposeStep(propose, PUT, end);
+  await proposeStep(propose, PUT, end);
+  await beginCall(propose, end);
+  assertEquals(operations.map(({ once }) => once !== null), [true, false]);
+
+  await proposeStep(propose, PUT, callOf(ID));
+  await proposeStep(propose, PUT, callOf(null));
+  assertEquals(group.machine.kv.revision(), 4);
+  assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
+});
+
+Deno.test("a change that the state refused has changed nothing, and says why", async () => {
+  const refused = [
+    [{ ...PUT, data: Uint8Array.of(255) }, /no key-value operation/],
+    [
+      {
+        part: "settings",
+        data: new TextEncoder().encode(
+          '{"heartbeatIntervalMs":2,"electionTimeoutMs":1}',
+        ),
+      },
+      /must be at least/,
+    ],
+  ] as const;
+  for (const [step, why] of refused) {
+    const { machine, propose } = createGroup();
+    await proposeStep(propose, step, callOf(ID));
+    const change = machine.change(KEY);
+    assertEquals([change.kind, why.test(JSON.stringify(change))], [
+      "refused",
+      true,
+    ]);
+  }
+});
+
+Deno.test("what is begun can't be cancelled any more, and may be begun again", async () => {
+  const { machine, propose } = createGroup();
+  for (let attempts = 0; attempts < 2; attempts++) {
+    await beginCall(propose, callOf(ID));
+    assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
+    assertEquals(machine.change(KEY), { kind: "begun" });
+  }
+});

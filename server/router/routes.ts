@@ -1,0 +1,291 @@
+import * as v from "valibot";
+import { messageOf } from "../../base/mod.ts";
+import { currentPrimary } from "../../pg/cluster/mod.ts";
+import type { NodeContext } from "../context.ts";
+import { clusterToJson } from "../ha/status.ts";
+import {
+  type MissingMembersJson,
+  MOVE_RISKS_RESPONSE,
+  SURVEY_RESPONSE,
+} from "../health/schemas.ts";
+import {
+  defineRoute,
+  EMPTY_BODY,
+  jsonAnswers,
+  jsonBody,
+  MEMBER_ID_FIELD,
+  respondWith,
+  stringParameter,
+} from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteResponse,
+} from "../platform/http/route.ts";
+import {
+  READY_RESPONSE,
+  ROUTER_RESPONSE,
+  type RouterJson,
+} from "../platform/http/schemas.ts";
+import { logger } from "../platform/observe/logger.ts";
+import { askEachMember } from "../platform/peers/ask_members.ts";
+import type { AttachedRouters } from "./attached_routers.ts";
+import {
+  mergeSessionAnswers,
+  type RouterStats,
+  type SessionAnswer,
+  type SessionQuery,
+} from "./loop/messages.ts";
+import type { MoveRisks } from "./queries.ts";
+import type { Router } from "./router.ts";
+
+const AUDIT = logger("audit");
+const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
+const NAME = v.pipe(v.string(), v.maxLength(200));
+const TEXT = v.pipe(v.string(), v.maxLength(8192));
+/** `quiet_timeout` and `hold_timeout` at their highest, and some slack. */
+const MAX_PATIENCE_MS = 31_000;
+const POLL_BODY = v.object({
+  router: NAME,
+  sequence: COUNT,
+  version: NAME,
+  confirm: v.boolean(),
+  follows: v.boolean(),
+  report: v.nullable(v.object({
+    stop: v.nullable(TEXT),
+    stage: v.picklist(["waiting", "quiet", "holding", "held"]),
+    patienceMs: v.pipe(COUNT, v.maxValue(MAX_PATIENCE_MS)),
+  })),
+  answers: v.array(v.object({
+    id: COUNT,
+    answer: v.object({
+      survey: v.array(v.object({ reason: NAME, text: TEXT, count: COUNT })),
+      clients: v.record(NAME, NAME),
+      isTaken: v.boolean(),
+      members: v.array(MEMBER_ID_FIELD),
+    }),
+  })),
+});
+const QUESTION_BODY = v.variant("kind", [
+  v.object({
+    kind: v.literal("verifier"),
+    member: MEMBER_ID_FIELD,
+    user: NAME,
+    proof: v.variant("kind", [
+      v.object({ kind: v.literal("scram"), authMessage: TEXT, proof: TEXT }),
+      v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
+    ]),
+  }),
+  v.object({
+    kind: v.literal("replay"),
+    member: MEMBER_ID_FIELD,
+    lsn: v.union([COUNT, v.literal("latest")]),
+  }),
+  v.object({ kind: v.literal("cancelling_role"), user: NAME }),
+  v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
+  v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
+]);
+const FOR_ROUTERS = {
+  200: {
+    summary: "Only pgraft router reads it, and it may change",
+    schema: { type: "object" },
+  },
+};
+
+/** The routes of this node's router, and those for routers that run alone. */
+export function routerRoutes(context: NodeContext): Route[] {
+  const drain = (path: string, summary: string, isDrained: boolean): Route =>
+    defineRoute({
+      method: "POST",
+      path,
+      access: "operate",
+      summary,
+      body: EMPTY_BODY,
+      answers: jsonAnswers(ROUTER_RESPONSE),
+      handle: () =>
+        queryRouter(context, (router) => router.setDrained(isDrained)),
+    });
+  return [
+    defineRoute({
+      method: "GET",
+      path: "/v1/router",
+      access: "read",
+      summary: "The state and statistics of this node's router",
+      answers: jsonAnswers(ROUTER_RESPONSE),
+      handle: () => queryRouter(context, (router) => router.stats()),
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/router/survey",
+      isDryRun: () => true,
+      access: "operate",
+      summary:
+        "Ask the sessions of all routers whether they would outlive a switchover",
+      body: EMPTY_BODY,
+      answers: jsonAnswers(SURVEY_RESPONSE),
+      handle: () => surveySessions(context),
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/v1/router/risks",
+      access: "operate",
+      summary:
+        "The unlogged relations that a change of primary would empty, and what keeps sessions from moving",
+      query: { from: stringParameter("The first database to examine") },
+      answers: jsonAnswers(MOVE_RISKS_RESPONSE),
+      handle: async ({ query: { from } }) =>
+        respondWith(MOVE_RISKS_RESPONSE, await askMoveRisks(context, from)),
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/readyz/router",
+      access: "open",
+      summary:
+        "Whether this node's router takes sessions, and has contact with a majority",
+      answers: jsonAnswers(READY_RESPONSE, [200, 503]),
+      handle: async () => {
+        const stats = await context.router()?.stats().catch(() => null);
+        return stats?.isTrusted && !stats.isDrained
+          ? respondWith(READY_RESPONSE, { ready: true })
+          : respondWith(READY_RESPONSE, {
+            ready: false,
+            reason: "See pgraft ctl router status",
+          }, 503);
+      },
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/routers/poll",
+      access: "route",
+      summary: "For a router that runs alone: report, and wait for new routes",
+      body: jsonBody(POLL_BODY),
+      answers: FOR_ROUTERS,
+      handle: async ({ body }) =>
+        jsonResponse(await requireAttached(context).poll(body)),
+    }),
+    defineRoute({
+      method: "POST",
+      path: "/v1/routers/ask",
+      access: "route",
+      summary: "For a router that runs alone: ask on behalf of a session",
+      body: jsonBody(QUESTION_BODY),
+      answers: FOR_ROUTERS,
+      handle: async ({ body }, { identity: { caller }, from }) => {
+        const answer = await requireAttached(context).source.answer(body);
+        if (body.kind === "verifier" && answer === "") {
+          AUDIT.warning("A router has shown a wrong proof of a password", {
+            caller,
+            from,
+            role: body.user,
+          });
+        }
+        return jsonResponse({ answer });
+      },
+    }),
+    drain("/v1/router/drain", "Take no new sessions on this node", true),
+    drain("/v1/router/resume", "Take sessions on this node again", false),
+  ];
+}
+
+/** Asks all routers about their sessions. A node that is known to be lost is not waited for. */
+export async function askRouters(
+  context: NodeContext,
+  query: SessionQuery,
+): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
+  const { answers, missing } = await askEachMember(
+    clusterToJson(context).members.filter(({ kind }) => kind === "data"),
+    (id) =>
+      context.ha()?.reports.isLost(id)
+        ? Promise.reject(new Error(`Node ${id} does not answer`))
+        : context.askMember(id, "routers", query),
+  );
+  return {
+    ...mergeSessionAnswers(answers.map(({ answer }) => answer)),
+    missing,
+  };
+}
+
+async function surveySessions(context: NodeContext): Promise<RouteResponse> {
+  const { survey, missing } = await askRouters(context, { kind: "survey" });
+  return respondWith(SURVEY_RESPONSE, {
+    movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
+    ending: survey.filter(({ reason }) => reason !== "movable"),
+    missing,
+  });
+}
+
+/** Has the primary examine its databases. */
+export function askMoveRisks(
+  context: NodeContext,
+  from = "",
+): Promise<MoveRisks> {
+  const primary = currentPrimary(context.machine.cluster());
+  if (primary) return context.askMember(primary.id, "move_risks", { from });
+  return Promise.reject(
+    new Problem("conflict", "There is no primary; see pgraft ctl explain"),
+  );
+}
+
+function requireAttached(context: NodeContext): AttachedRouters {
+  const attached = context.attachedRouters();
+  if (attached && context.stage() === "running") return attached;
+  throw new Problem(
+    "conflict",
+    "This node is a witness, or no member of the cluster",
+  );
+}
+
+async function queryRouter(
+  { router }: NodeContext,
+  ask: (router: Router) => Promise<RouterStats>,
+): Promise<RouteResponse> {
+  const own = router();
+  if (!own) {
+    throw new Problem(
+      "not_found",
+      "This node has no router: set read_write or read_only in [router], and managed in [postgresql]",
+    );
+  }
+  try {
+    return respondWith(ROUTER_RESPONSE, routerToJson(await ask(own)));
+  } catch (error) {
+    throw new Problem("busy", messageOf(error));
+  }
+}
+
+/**
+ * Formats the router's statistics for `GET /v1/router`.
+ *
+ * @param stats The statistics.
+ * @returns JSON.
+ */
+export function routerToJson(stats: RouterStats): Required<RouterJson> {
+  return {
+    threads: stats.threads,
+    drained: stats.isDrained,
+    in_contact: stats.isTrusted,
+    epoch: stats.epoch,
+    why_waiting: stats.why === "" ? null : stats.why,
+    sessions: stats.sessions.map(({ door, member, epoch, count }) => ({
+      port: door,
+      node: member,
+      role: epoch === 0 ? "standby" : "primary",
+      epoch,
+      count,
+    })),
+    opening: stats.opening,
+    waiting: stats.waiting,
+    longest_wait_ms: Math.round(stats.longestWaitMs),
+    longest_wait_ever_ms: Math.round(stats.longestWaitEverMs),
+    accepted: stats.accepted,
+    refused: stats.refused,
+    ended: stats.ended,
+    moved: stats.moved,
+    cancels: stats.cancels,
+    held_cancels: stats.heldCancels,
+    dropped_cancels: stats.droppedCancels,
+    bytes_from_clients: stats.bytesFromClients,
+    bytes_from_servers: stats.bytesFromServers,
+  };
+}

@@ -1,0 +1,530 @@
+import { formatLsn, parseHostPort } from "../../base/mod.ts";
+import {
+  currentPrimary,
+  type HistoryRecord,
+  newestGrant,
+} from "../../pg/cluster/mod.ts";
+import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
+import { raftStatus, requireMember } from "../context.ts";
+import { type HighAvailability, withRequestDeadline } from "../ha/ha.ts";
+import { switchOver } from "../ha/operator_requests.ts";
+import {
+  explainToJson,
+  memberPostgresToJson,
+  syncToJson,
+} from "../ha/responses.ts";
+import { isReachable } from "../ha/status.ts";
+import { notReadyReason } from "../health/routes.ts";
+import { waitForNewLeader } from "../members/routes.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { BridgeContext, BridgeOperation } from "./context.ts";
+import {
+  isoTime,
+  requireBooleanArgument,
+  requireNumberArgument,
+} from "./statement.ts";
+
+/** Returns the Raft status; null while the node bootstraps or joins. */
+function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {
+  const stage = node.stage();
+  return stage === "running" || stage === "removed" ? node.raft.status() : null;
+}
+
+/** This node's Raft role, as the SQL functions name it. */
+function raftStateName(context: BridgeContext): string {
+  const role = raftStatusOrNull(context)?.role;
+  if (role === undefined || context.node.stage() !== "running") {
+    return "unknown";
+  }
+  return role === "pre_candidate" ? "candidate" : role;
+}
+
+/** The leader that this node knows; 0 for none. */
+function knownLeaderId(context: BridgeContext): number {
+  return raftStatusOrNull(context)?.leaderId ?? 0;
+}
+
+function termOf(context: BridgeContext): number {
+  return raftStatusOrNull(context)?.term ?? 0;
+}
+
+function leads(context: BridgeContext): boolean {
+  return raftStateName(context) === "leader" &&
+    knownLeaderId(context) === context.node.id;
+}
+
+/** The node's stage as a legacy background worker state. */
+function workerState({ node }: BridgeContext): string {
+  if (node.isStopping()) return "STOPPING";
+  switch (node.stage()) {
+    case "founding":
+    case "joining":
+    case "starting":
+      return "INITIALIZING";
+    case "running":
+      return "RUNNING";
+    case "removed":
+      return "ERROR";
+  }
+}
+
+/** Seconds since the agent's start. */
+export function uptimeSeconds({ node }: BridgeContext): number {
+  return Math.round((node.nowMs() - node.startedAtMs) / 1000);
+}
+
+/** A member's name. */
+export function memberDisplayName({ node }: BridgeContext, id: number): string {
+  return node.machine.members().get(id)?.name ?? `node${id}`;
+}
+
+function nodesOf(
+  context: BridgeContext,
+): { id: number; address: string; port: number; isLeader: boolean }[] {
+  const { members, leaderId } = raftStatus(context.node);
+  return members.map(({ id, address }) => {
+    const at = parseHostPort(address);
+    return {
+      id,
+      address: at?.host ?? address,
+      port: at?.port ?? 0,
+      isLeader: id === leaderId,
+    };
+  });
+}
+
+function clusterStatus(context: BridgeContext): Record<string, unknown> {
+  const { messagesReceived, heartbeatsSent, electionsStarted } = context
+    .traffic();
+  return {
+    node_id: context.node.id,
+    current_term: termOf(context),
+    leader_id: knownLeaderId(context),
+    state: raftStateName(context),
+    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
+    messages_processed: messagesReceived,
+    heartbeats_sent: heartbeatsSent,
+    elections_triggered: electionsStarted,
+  };
+}
+
+function ownStatus(context: BridgeContext): Record<string, unknown> {
+  const { node } = context;
+  const ha = node.ha();
+  const state = ha?.state();
+  const report = ha?.reports.report(node.id);
+  const isOpen = state?.phase.kind === "open";
+  const leaderId = knownLeaderId(context);
+  return {
+    node_id: node.id,
+    node_name: node.name,
+    state: node.stage(),
+    waiting_for: node.waitingFor(),
+    raft_state: raftStateName(context),
+    term: termOf(context),
+    leader_id: leaderId,
+    is_leader: leads(context),
+    has_quorum: leaderId !== 0,
+    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
+    primary_id: state && isOpen ? currentPrimary(state)?.id ?? 0 : 0,
+    epoch: state ? newestGrant(state)?.epoch ?? 0 : 0,
+    postgres_role: report?.role ?? null,
+    postgres_state: report?.state ?? null,
+    uptime_seconds: uptimeSeconds(context),
+  };
+}
+
+function ownAddress({ node }: BridgeContext): { host: string; port: number } {
+  return parseHostPort(node.raftAddress) ?? { host: node.raftAddress, port: 0 };
+}
+
+function clusterState(context: BridgeContext): Record<string, unknown> {
+  const { host, port } = ownAddress(context);
+  return {
+    ...clusterStatus(context),
+    address: host,
+    port,
+    worker_status: workerState(context),
+    initialized: context.node.stage() === "running",
+    is_leader: leads(context),
+  };
+}
+
+function memberState(context: BridgeContext, member: MemberStatus): string {
+  if (member.id === knownLeaderId(context)) return "leader";
+  if (!isReachable(context.node, member)) return "unavailable";
+  return member.role === "learner" ? "learner" : "follower";
+}
+
+/** The operations that report the state of this node and the cluster. */
+export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_version: ({ node }) => `pgraft ${node.version}`,
+  pgraft_get_version: ({ node }) => `pgraft-${node.version}`,
+  pgraft_get_state: raftStateName,
+  pgraft_get_leader: knownLeaderId,
+  pgraft_get_term: termOf,
+  pgraft_is_leader: leads,
+  pgraft_get_worker_state: workerState,
+  pgraft_get_applied_index: ({ node }) => raftStatus(node).appliedIndex,
+  pgraft_test: () => true,
+  pgraft_test_v1: () => 1,
+  pgraft_get_stats: (context) =>
+    JSON.stringify({
+      state: raftStateName(context),
+      term: termOf(context),
+      leader_id: knownLeaderId(context),
+      last_log_index: context.node.machine.log.lastPosition(),
+    }),
+  pgraft_get_nodes: (context) =>
+    nodesOf(context).map(({ id, isLeader, ...at }) => ({
+      node_id: id,
+      ...at,
+      is_leader: isLeader,
+    })),
+  pgraft_get_nodes_json: (context) =>
+    JSON.stringify({
+      nodes: nodesOf(context).map(({ id, address, port }) => ({
+        id,
+        address,
+        port,
+      })),
+    }),
+  pgraft_get_nodes_from_raft: (context) =>
+    JSON.stringify(
+      raftStatus(context.node).members.map((member) => ({
+        id: member.id,
+        name: memberDisplayName(context, member.id),
+        address: member.address,
+        active: isReachable(context.node, member),
+      })),
+    ),
+  pgraft_get_node_info: (context) => {
+    const { node } = context;
+    return [{
+      node_id: node.id,
+      node_name: node.name,
+      node_ip: ownAddress(context).host,
+      is_primary: ownStatus(context).primary_id === node.id,
+      cluster_name: node.clusterName,
+    }];
+  },
+  pgraft_status: (context) => [ownStatus(context)],
+  pgraft_get_cluster_status: (context) => [clusterStatus(context)],
+  pgraft_get_cluster_status_v1: (context) => [{
+    node_count: raftStatusOrNull(context)?.members.length ?? 0,
+    is_leader: leads(context),
+    leader_id: knownLeaderId(context),
+    has_quorum: knownLeaderId(context) !== 0,
+  }],
+  pgraft_force_election: async ({ node }) => {
+    requireMember(node);
+    node.raft.forceElection();
+    await waitForNewLeader(node, ({ id }) => id === node.id);
+    return true;
+  },
+  pgraft_cluster_state: (context) => [clusterState(context)],
+  pgraft_cluster_overview: (context) => [{
+    ...clusterState(context),
+    worker_state: workerState(context),
+  }],
+  pgraft_worker_status: (context) => [{
+    worker_state: workerState(context),
+    is_running: workerState(context) === "RUNNING",
+  }],
+  pgraft_nodes: (context) => {
+    const { members, term } = raftStatus(context.node);
+    return nodesOf(context).map(({ id, address, port, isLeader }, i) => ({
+      node_id: id,
+      address,
+      port,
+      is_leader: isLeader,
+      current_term: term,
+      state: members[i] ? memberState(context, members[i]) : "unavailable",
+    }));
+  },
+};
+
+/** Returns the high availability service. Throws until the node runs as a member. */
+function requireBridgeHa({ node }: BridgeContext): HighAvailability {
+  const ha = node.ha();
+  if (ha) return ha;
+  throw new Problem(
+    "no_quorum",
+    node.waitingFor() ?? "The node has not joined the cluster yet",
+  );
+}
+
+function recordRow(record: HistoryRecord): Record<string, unknown> {
+  return {
+    epoch: record.epoch,
+    kind: record.kind,
+    reason: record.reason,
+    detail: record.detail,
+    from_id: record.from,
+    to_id: record.to,
+    timeline: record.timeline,
+    start_lsn: formatLsn(record.startLsn),
+    why: record.why,
+    lost_at: isoTime(record.lostAtMs),
+    detected_at: isoTime(record.detectedAtMs),
+    granted_at: isoTime(record.grantedAtMs),
+    promoted_at: isoTime(record.promotedAtMs),
+    opened_at: isoTime(record.openedAtMs),
+    gap_ms: record.gapMs === null ? null : Math.round(record.gapMs),
+  };
+}
+
+function explain(context: BridgeContext): unknown {
+  const { findings, members } = explainToJson(
+    requireBridgeHa(context),
+  );
+  return [...findings, ...members].map(({ member, code, text }) => ({
+    member,
+    code,
+    explanation: text,
+  }));
+}
+
+function replication(context: BridgeContext): unknown {
+  const ha = requireBridgeHa(context);
+  const sync = syncToJson(ha)?.standbys;
+  const ids = Array.isArray(sync) ? sync : [];
+  return [...ha.state().members.keys()].map((id) => {
+    const postgres = memberPostgresToJson(ha, id);
+    const report = ha.reports.report(id);
+    return {
+      node_id: id,
+      name: memberDisplayName(context, id),
+      role: postgres?.role,
+      state: postgres?.state,
+      epoch: report?.position?.epoch ?? 0,
+      upstream: report?.following?.upstream ?? null,
+      lsn: postgres?.lsn ?? null,
+      replay_lsn: report && report.replayLsn > 0
+        ? formatLsn(report.replayLsn)
+        : null,
+      lag_bytes: postgres?.lag_bytes ?? null,
+      sync: ids.includes(id),
+      streaming: report?.following?.streaming ?? false,
+    };
+  });
+}
+
+/** The operations for switchover, failover history and replication status. */
+export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_switchover: async (context, args, end) => {
+    requireMember(context.node);
+    const target = (args[0] ?? null) === null
+      ? null
+      : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
+    const { primary, epoch } = await switchOver(
+      withRequestDeadline(requireBridgeHa(context), end),
+      target,
+    );
+    return [{ primary_id: primary, epoch }];
+  },
+  pgraft_explain: explain,
+  pgraft_failover_history: (context) =>
+    requireBridgeHa(context).state().history.toReversed().map(recordRow),
+  replication,
+};
+
+function clusterHealth(context: BridgeContext): string {
+  const { health } = context;
+  const seen = health.check();
+  return JSON.stringify({
+    overall_status: seen.status,
+    healthy_nodes: seen.healthyNodes,
+    total_nodes: seen.totalNodes,
+    failed_checks: health.failedChecks(),
+    warnings_count: seen.warnings.length,
+    errors_count: seen.errors.length,
+    last_check: isoTime(health.lastCheckMs()),
+    last_healthy: isoTime(health.lastHealthyMs()),
+    uptime_seconds: uptimeSeconds(context),
+  });
+}
+
+function performance(context: BridgeContext): string {
+  const counts = context.activity.counts();
+  const good = counts.requests - counts.failed;
+  return JSON.stringify({
+    total_requests: counts.requests,
+    successful_requests: good,
+    failed_requests: counts.failed,
+    success_rate: counts.requests === 0 ? 1 : good / counts.requests,
+    current_connections: context.connections.now,
+    max_connections: context.connections.max,
+    heartbeat_count: counts.heartbeats,
+    election_count: counts.elections,
+    log_entries_appended: counts.appended,
+    log_entries_committed: counts.committed,
+    last_activity: isoTime(counts.lastAtMs),
+    uptime_seconds: uptimeSeconds(context),
+  });
+}
+
+function system(context: BridgeContext): string {
+  const counts = context.activity.counts();
+  return JSON.stringify({
+    metrics_initialized: true,
+    total_requests: counts.requests,
+    current_connections: context.connections.now,
+    max_connections: context.connections.max,
+    last_activity: isoTime(counts.lastAtMs),
+    uptime_seconds: uptimeSeconds(context),
+  });
+}
+
+function quorum(context: BridgeContext): string {
+  const { members, leaderId } = raftStatus(context.node);
+  const voters = members.filter(({ role }) => role !== "learner");
+  return JSON.stringify({
+    has_quorum: leaderId !== 0,
+    voters: voters.length,
+    required: Math.floor(voters.length / 2) + 1,
+    reachable: voters.filter((one) => isReachable(context.node, one)).length,
+    leader_id: leaderId,
+  });
+}
+
+/** The operations for health, metrics, logs and settings. */
+export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_get_cluster_health: clusterHealth,
+  pgraft_is_cluster_healthy: ({ health }) => health.check().status === "ok",
+  pgraft_is_healthy: ({ node }) => {
+    const trouble = node.ha()?.reports.report(node.id)?.trouble ?? null;
+    return notReadyReason(node) === null && trouble === null;
+  },
+  pgraft_get_performance_metrics: performance,
+  pgraft_get_system_stats: system,
+  pgraft_get_quorum_status: quorum,
+  pgraft_reset_metrics: ({ activity }) => {
+    activity.reset();
+    return true;
+  },
+  pgraft_get_metrics: async ({ metricSamples }) =>
+    (await metricSamples()).map(({ name, pairs, value }) => ({
+      name,
+      labels: JSON.stringify(Object.fromEntries(pairs)),
+      value: String(value),
+    })),
+  pgraft_set_debug: ({ setDebug }, args) => {
+    setDebug(requireBooleanArgument(args, 0, "enabled"));
+    return true;
+  },
+  pgraft_get_logs: ({ recentLogs }) =>
+    recentLogs().map(({ atMs, level, source, message }) => ({
+      logged_at: isoTime(atMs),
+      level,
+      source,
+      message,
+    })),
+  settings: ({ settings }) =>
+    settings().map((one) => ({
+      name: one.name,
+      setting: one.setting,
+      unit: one.unit,
+      scope: one.scope,
+      change: one.change,
+      file_setting: one.fileSetting,
+      state: one.state,
+      reason: one.reason,
+      description: one.description,
+    })),
+};
+
+function formation(context: BridgeContext): unknown {
+  const { node } = context;
+  const members = raftStatusOrNull(context)?.members ?? [];
+  return [{
+    cluster_name: node.clusterName,
+    cluster_id: node.clusterNumber,
+    state: node.stage(),
+    waiting_for: node.waitingFor(),
+    num_nodes: members.length,
+    voters: members.filter(({ role }) => role !== "learner").length,
+    reachable_nodes: members.filter((one) =>
+      isReachable(context.node, one)
+    ).length,
+    has_quorum: knownLeaderId(context) !== 0,
+  }];
+}
+
+function elections(context: BridgeContext): unknown {
+  const { heartbeatsSent, electionsStarted } = context.traffic();
+  const settings = context.settings();
+  const ms = (name: string): number | null => {
+    const view = settings.find((one) => one.name === `pgraft.${name}`);
+    return view ? Number(view.setting) : null;
+  };
+  return [{
+    node_id: context.node.id,
+    state: raftStateName(context),
+    leader_id: knownLeaderId(context),
+    current_term: raftStatusOrNull(context)?.term ?? 0,
+    elections_triggered: electionsStarted,
+    heartbeats_sent: heartbeatsSent,
+    heartbeat_interval_ms: ms("heartbeat_interval"),
+    election_timeout_ms: ms("election_timeout"),
+  }];
+}
+
+function network(context: BridgeContext): unknown {
+  const { node } = context;
+  const others = raftStatus(node).members.filter(({ id }) => id !== node.id);
+  return others.map((member) => {
+    const link = context.link(member.id);
+    return {
+      node_id: member.id,
+      name: memberDisplayName(context, member.id),
+      address: member.address,
+      is_reached: isReachable(context.node, member),
+      sending: link?.sending ?? false,
+      receiving: link?.receiving ?? false,
+      rtt_ms: link?.rttMs ?? null,
+      messages_received: link?.receivedMessages ?? 0,
+      messages_queued: link?.queuedMessages ?? 0,
+      messages_dropped: link?.droppedMessages ?? 0,
+    };
+  });
+}
+
+function health({ health }: BridgeContext): unknown {
+  const seen = health.check();
+  return [{
+    overall_status: seen.status,
+    healthy_nodes: seen.healthyNodes,
+    total_nodes: seen.totalNodes,
+    failed_checks: health.failedChecks(),
+    warnings: seen.warnings.join("; "),
+    errors: seen.errors.join("; "),
+    last_check: isoTime(health.lastCheckMs()),
+    last_healthy: isoTime(health.lastHealthyMs()),
+  }];
+}
+
+/** The views of the cluster and of this node's role in it. */
+export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
+  cluster_formation: formation,
+  election_activity: elections,
+  network_status: network,
+  health_status: health,
+  cluster_events: (context) =>
+    requireBridgeHa(context).state().history.toReversed().map((record) => ({
+      id: record.epoch,
+      event_type: record.kind,
+      node_id: record.to,
+      details: record.why,
+      timestamp: isoTime(record.openedAtMs ?? record.grantedAtMs),
+    })),
+  watch_status: ({ node, watchers }) => {
+    const revision = node.machine.kv.revision();
+    return watchers().map(({ id, told, through }) => ({
+      watcher_id: id,
+      is_active: true,
+      watch_count: told,
+      watch_pending: revision - through,
+    }));
+  },
+};

@@ -1,0 +1,474 @@
+import {
+  proposePart,
+  raftStatus,
+  requireJoined,
+  requireMember,
+} from "../context.ts";
+import { decodeLogResult, encodeLogOperation } from "../kv/log_machine.ts";
+import { encodeKvOperation, type KvOperation } from "../kv/operation.ts";
+import { decodeKvResult, type KvResult } from "../kv/result.ts";
+import { readWithConsistency } from "../kv/routes.ts";
+import {
+  type CallDeadline,
+  Problem,
+  proposeLimitsFor,
+} from "../platform/http/problem.ts";
+import { whenApplied } from "../platform/state/propose.ts";
+import {
+  type BridgeContext,
+  type BridgeOperation,
+  proposeOptions,
+} from "./context.ts";
+import { targetTableOf } from "./executor.ts";
+import {
+  type BridgeArgument,
+  encodeSqlText,
+  formatTextOrHex,
+  isoTime,
+  requireByteStringText,
+  requireNumberArgument,
+  requireText,
+  requireTextArgument,
+  SqlProblem,
+} from "./statement.ts";
+import { redactSqlLiterals } from "./statements.ts";
+import {
+  encodeSubmission,
+  findSqlOperation,
+  operationToJson,
+  submissionIndex,
+  waitForSqlOperation,
+} from "./submit.ts";
+
+/** How many keys a list has at most. */
+const MAX_KEYS = 10_000;
+/** All keys. */
+const EVERYTHING = { key: "", rangeEnd: "\0" };
+/** How long an entry is waited for. */
+const COMMIT_WAIT_MS = 5000;
+const INTEGER_MAX = 2 ** 31 - 1;
+/** How long to wait for an operation: about twice its statement timeout. */
+const RUN_WAIT_MS = 55_000;
+
+type Done = Exclude<KvResult, { type: "refused" }>;
+
+async function change(
+  context: BridgeContext,
+  operation: KvOperation,
+  end: CallDeadline,
+): Promise<Done> {
+  const { node } = context;
+  requireMember(node);
+  const options = proposeOptions(context, end);
+  const data = encodeKvOperation(operation);
+  const result = decodeKvResult(
+    await proposePart(node, { part: "kv", once: null, data }, options),
+  );
+  if (result.type !== "refused") return result;
+  const code = result.reason === "full" ? "busy" : "bad_request";
+  throw new Problem(code, result.message);
+}
+
+/** Returns the key argument; null if it is NULL or empty. */
+function keyOf(args: readonly BridgeArgument[]): string | null {
+  const key = args[0] ?? null;
+  return key === null || key === ""
+    ? null
+    : encodeSqlText(requireTextArgument(args, 0, "key"));
+}
+
+async function put(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<boolean> {
+  const key = keyOf(args);
+  if (key === null || (args[1] ?? null) === null) return false;
+  const value = encodeSqlText(requireTextArgument(args, 1, "value"));
+  const atMs = Date.now();
+  const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
+  await change(context, set, end);
+  context.keys.puts += 1;
+  return true;
+}
+
+async function remove(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<boolean> {
+  const key = keyOf(args);
+  if (key === null) return false;
+  const result = await change(context, {
+    type: "delete",
+    key,
+    rangeEnd: "",
+    returnPrevious: false,
+  }, end);
+  context.keys.deletes += 1;
+  return result.type === "delete" && result.deleted > 0;
+}
+
+async function get(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+): Promise<string | null> {
+  const key = keyOf(args);
+  if (key === null) return null;
+  const { node } = context;
+  const record = await readWithConsistency(
+    node,
+    false,
+    () => node.machine.kv.get(key),
+  );
+  context.keys.gets += 1;
+  return record === null
+    ? null
+    : requireByteStringText(record.value, `The value of "${args[0]}"`);
+}
+
+async function exists(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+): Promise<boolean> {
+  const key = keyOf(args);
+  if (key === null) return false;
+  const { node } = context;
+  context.keys.gets += 1;
+  return await readWithConsistency(
+    node,
+    false,
+    () => node.machine.kv.get(key) !== null,
+  );
+}
+
+function stats(context: BridgeContext): Record<string, number> {
+  const { node, keys } = context;
+  const { appliedIndex } = raftStatus(node);
+  const count = node.machine.kv.size();
+  return {
+    num_entries: count,
+    total_operations: keys.puts + keys.deletes + keys.gets,
+    last_applied_index: appliedIndex,
+    puts: keys.puts,
+    deletes: keys.deletes,
+    gets: keys.gets,
+    active_entries: count,
+    deleted_entries: 0,
+  };
+}
+
+function listHere({ node }: BridgeContext): unknown {
+  raftStatus(node);
+  const { records } = node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS });
+  return records.map((record) => ({
+    key: formatTextOrHex(record.key),
+    value: formatTextOrHex(record.value),
+    version: record.version,
+    create_revision: record.createRevision,
+    mod_revision: record.modRevision,
+    created_at: timeOf(record.createdAtMs),
+    updated_at: timeOf(record.updatedAtMs),
+  }));
+}
+
+/** Null for a key that was written before keys had timestamps. */
+function timeOf(atMs: number): string | null {
+  return isoTime(atMs === 0 ? null : atMs);
+}
+
+/** The operations on the key-value store. */
+export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_kv_put: put,
+  pgraft_kv_get: get,
+  pgraft_kv_delete: remove,
+  pgraft_kv_exists: exists,
+  pgraft_kv_list_keys: async ({ node }) => {
+    const keys = await readWithConsistency(
+      node,
+      false,
+      () => node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS }).records,
+    );
+    return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
+  },
+  pgraft_kv_get_stats: (context) => [stats(context)],
+  pgraft_kv_status: (context) => {
+    const counts = stats(context);
+    const status = counts.num_entries === 0 ? "EMPTY" : "HEALTHY";
+    return [{ ...counts, status }];
+  },
+  pgraft_kv_compact: ({ node }) => {
+    raftStatus(node);
+    node.raft.takeSnapshot();
+    return true;
+  },
+  pgraft_kv_reset: async (context, _args, end) => {
+    await change(context, {
+      type: "delete",
+      ...EVERYTHING,
+      returnPrevious: false,
+    }, end);
+    return true;
+  },
+  kv_status: listHere,
+  kv: listHere,
+  endpoint_hashkv: ({ node }) => {
+    raftStatus(node);
+    const { kv } = node.machine;
+    return [{
+      endpoint: node.apiAddress,
+      hash: kv.digest(),
+      hash_revision: kv.revision(),
+    }];
+  },
+  snapshot_status: ({ node }) => {
+    raftStatus(node);
+    const { kv } = node.machine;
+    return [{
+      hash: kv.digest(),
+      revision: kv.revision(),
+      total_key: kv.size(),
+      total_size: kv.sizeBytes(),
+      version: node.version,
+    }];
+  },
+};
+
+interface Entry {
+  readonly index: number;
+  readonly term: number;
+  readonly data: string;
+}
+
+async function append(
+  context: BridgeContext,
+  text: string,
+  end: CallDeadline,
+): Promise<true> {
+  const { node } = context;
+  const data = encodeLogOperation({
+    type: "append",
+    data: new TextEncoder().encode(text),
+  });
+  try {
+    requireMember(node);
+    const options = proposeOptions(context, end);
+    const operation = { part: "log", once: null, data } as const;
+    const result = decodeLogResult(
+      await proposePart(node, operation, options),
+    );
+    if (result.type === "refused") {
+      throw new SqlProblem("22023", result.message);
+    }
+  } catch (error) {
+    context.failedAppends.count += 1;
+    throw error;
+  }
+  return true;
+}
+
+async function readEntry(
+  { node }: BridgeContext,
+  index: number,
+): Promise<Entry> {
+  const { log } = node.machine;
+  const read = await readWithConsistency(node, false, () => ({
+    data: log.read(index),
+    term: node.machine.logTerm(index),
+    first: log.firstPosition(),
+    last: log.lastPosition(),
+  }));
+  if (!read.data) {
+    throw new SqlProblem(
+      "P0002",
+      `invalid log index ${index}: entries ${read.first} to ${read.last} are there`,
+    );
+  }
+  return {
+    index,
+    term: read.term,
+    data: requireText(read.data, `Entry ${index}`),
+  };
+}
+
+async function committed(
+  { node }: BridgeContext,
+  index: number,
+): Promise<true> {
+  requireMember(node);
+  const { log } = node.machine;
+  const never = new AbortController().signal;
+  const isThere = await whenApplied(
+    node,
+    () => log.lastPosition() >= index,
+    COMMIT_WAIT_MS,
+    never,
+  );
+  if (isThere) return true;
+  throw new SqlProblem(
+    "P0002",
+    `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`,
+  );
+}
+
+function logStats({ node, failedAppends }: BridgeContext): unknown {
+  raftStatus(node);
+  const { log } = node.machine;
+  const last = log.lastPosition();
+  return [{
+    log_size: last - log.firstPosition() + 1,
+    last_index: last,
+    commit_index: last,
+    last_applied: last,
+    replicated: last,
+    committed: last,
+    applied: last,
+    errors: failedAppends.count,
+  }];
+}
+
+function logStatus({ node, failedAppends }: BridgeContext): unknown {
+  const { commitIndex, lastIndex, appliedIndex } = raftStatus(node);
+  const { log } = node.machine;
+  const last = Math.min(log.lastPosition(), INTEGER_MAX);
+  return [{
+    node_id: node.id,
+    log_size: last - log.firstPosition() + 1,
+    last_index: last,
+    commit_index: last,
+    last_applied: last,
+    replicated: commitIndex === lastIndex,
+    committed: commitIndex === lastIndex,
+    applied: appliedIndex === commitIndex,
+    errors: failedAppends.count,
+  }];
+}
+
+async function appendInTerm(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<true> {
+  const term = requireNumberArgument(args, 0, "term");
+  const now = raftStatus(context.node).term;
+  if (term !== now) {
+    throw new Problem(
+      "conflict",
+      `invalid term ${term}: the present one is ${now}`,
+    );
+  }
+  return await append(context, requireTextArgument(args, 1, "data"), end);
+}
+
+function positionOf(value: readonly unknown[]): number {
+  return requireNumberArgument(value as (number | null)[], 0, "index", {
+    min: 1,
+  });
+}
+
+/** The operations on the replicated log. */
+export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_append_log: (context, args, end) =>
+    append(context, requireTextArgument(args, 0, "data"), end),
+  pgraft_log_append: appendInTerm,
+  pgraft_read_log: async (context, args) =>
+    JSON.stringify(await readEntry(context, positionOf(args))),
+  pgraft_log_get_entry: async (context, args) => {
+    const { index, term, data } = await readEntry(context, positionOf(args));
+    return `Index: ${index}, Term: ${term}, Timestamp: none, Data: ${data}, Committed: true, Applied: true`;
+  },
+  pgraft_commit_log: (context, args) => committed(context, positionOf(args)),
+  pgraft_get_log: ({ node }) => {
+    raftStatus(node);
+    const last = node.machine.log.lastPosition();
+    return JSON.stringify({
+      last_log_index: last,
+      last_log_term: last === 0 ? 0 : node.machine.logTerm(last),
+      commit_index: last,
+    });
+  },
+  pgraft_log_get_stats: logStats,
+  pgraft_log_status: logStatus,
+  pgraft_log_sync_with_leader: async ({ node }) => {
+    requireMember(node);
+    await node.raft.read(() => {});
+    return true;
+  },
+};
+
+async function submit(
+  { node }: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<number> {
+  requireMember(node);
+  const data = encodeSubmission({
+    sql: requireTextArgument(args, 0, "sql"),
+    kind: requireTextArgument(args, 1, "kind"),
+    database: requireTextArgument(args, 2, "database"),
+    role: requireTextArgument(args, 3, "role"),
+  });
+  const operation = { part: "sql", once: null, data } as const;
+  return submissionIndex(
+    await proposePart(node, operation, proposeLimitsFor(end)),
+  );
+}
+
+function indexOf(args: readonly BridgeArgument[]): number {
+  return requireNumberArgument(args, 0, "operation", { min: 1 });
+}
+
+function unknown(index: number): SqlProblem {
+  return new SqlProblem(
+    "P0002",
+    `There is no operation ${index}, or it is no longer retained`,
+  );
+}
+
+function mapping({ node }: BridgeContext): unknown {
+  requireJoined(node);
+  return node.machine.sql().operations.flatMap((operation) => {
+    const { index, kind, sql, database, role, outcome } = operation;
+    if (outcome?.state !== "done") return [];
+    return [{
+      raft_index: index,
+      operation_type: kind,
+      target_table: targetTableOf(sql),
+      operation_data: {
+        sql: redactSqlLiterals(sql),
+        database,
+        role,
+        epoch: outcome.epoch,
+      },
+      applied_at: isoTime(outcome.atMs),
+    }];
+  });
+}
+
+/** The operations for replicated SQL. */
+export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_execute: submit,
+  log_index_mapping: mapping,
+  pgraft_execute_wait: async ({ node }, args) => {
+    const index = indexOf(args);
+    const never = new AbortController().signal;
+    const operation = await waitForSqlOperation(
+      node,
+      index,
+      RUN_WAIT_MS,
+      never,
+    );
+    if (!operation) throw unknown(index);
+    return [operationToJson(operation)];
+  },
+  pgraft_execute_result: async ({ node }, args) => {
+    const index = indexOf(args);
+    const operation = await readWithConsistency(
+      node,
+      false,
+      () => findSqlOperation(node, index),
+    );
+    if (!operation) throw unknown(index);
+    return [operationToJson(operation)];
+  },
+};

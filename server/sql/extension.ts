@@ -1,0 +1,377 @@
+import { join } from "node:path";
+import {
+  backoffMs,
+  type Clock,
+  messageOf,
+  readTextFileIfExists,
+  type Timer,
+} from "../../base/mod.ts";
+import {
+  type DedicatedConnection,
+  type Instance,
+  InstanceError,
+} from "../../pg/instance/mod.ts";
+import {
+  EXTENSION_VERSION,
+  extensionFiles,
+  plainSql,
+} from "../../pg/sql/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { logger } from "../platform/observe/logger.ts";
+
+/** How long a statement about the extension may take. */
+const STATEMENT_TIMEOUT_MS = 30_000;
+/** How long to wait for the locks of other sessions. */
+const LOCK_TIMEOUT = "5s";
+/** The control database. */
+export const CONTROL_DATABASE = "postgres";
+
+/** The delay after a primary opens, so that clients are served first. */
+const DELAY_MS = 300;
+/** The retry delay. It doubles with each failure. */
+const RETRY = { firstMs: 1000, maxMs: 60_000 };
+
+const LOG = logger("extension");
+
+/** The result of installing the extension's files. */
+type ExtensionFilesResult =
+  /** This version's files are in place. */
+  | {
+    readonly kind: "installed";
+    readonly directory: string;
+    readonly version: string;
+  }
+  /** The files of a newer version are in place. */
+  | {
+    readonly kind: "newer";
+    readonly directory: string;
+    readonly version: string;
+  }
+  /** The directory is not writable. */
+  | {
+    readonly kind: "not_writable";
+    readonly directory: string;
+    readonly why: string;
+    /** The version of the existing files; null if there are none. */
+    readonly version: string | null;
+  };
+
+/**
+ * Compares versions number by number.
+ *
+ * @returns Below 0 when `a` is older, above 0 when it is newer.
+ *
+ * @example Usage
+ * ```ts
+ * import { compareVersions } from "./extension.ts";
+ *
+ * if (compareVersions("1.9", "1.10") >= 0) throw new Error("1.9 is older");
+ * ```
+ */
+export function compareVersions(a: string, b: string): number {
+  const [left, right] = [a, b].map((text) => text.split(".").map(Number));
+  for (let i = 0; i < Math.max(left?.length ?? 0, right?.length ?? 0); i++) {
+    const difference = (left?.[i] ?? 0) - (right?.[i] ?? 0);
+    if (difference !== 0) return difference;
+  }
+  return 0;
+}
+
+/**
+ * Installs the extension's files below `SHAREDIR`, if this process may write there.
+ *
+ * @param shareDir PostgreSQL's `SHAREDIR`.
+ */
+export async function installExtensionFiles(
+  shareDir: string,
+): Promise<ExtensionFilesResult> {
+  return await writeExtensionFiles(join(shareDir, "extension"));
+}
+
+/**
+ * Writes the extension's files to a directory. Several nodes may share it, so files are replaced atomically, the
+ * control file last, and a newer version is kept.
+ *
+ * @param directory PostgreSQL's extension directory.
+ */
+export async function writeExtensionFiles(
+  directory: string,
+): Promise<ExtensionFilesResult> {
+  const there = await readTextFileIfExists(join(directory, "pgraft.control"));
+  const version = /^default_version\s*=\s*'([\d.]+)'/m.exec(there ?? "")?.[1];
+  if (
+    version !== undefined && compareVersions(version, EXTENSION_VERSION) > 0
+  ) {
+    return { kind: "newer", directory, version };
+  }
+  try {
+    for (const { name, text } of extensionFiles().toReversed()) {
+      await replace(join(directory, name), text);
+    }
+    return { kind: "installed", directory, version: EXTENSION_VERSION };
+  } catch (error) {
+    const why = messageOf(error);
+    return { kind: "not_writable", directory, why, version: version ?? null };
+  }
+}
+
+async function replace(path: string, text: string): Promise<void> {
+  if (await readTextFileIfExists(path) === text) return;
+  const draft = `${path}.${crypto.randomUUID()}.new`;
+  try {
+    await Deno.writeTextFile(draft, text, { createNew: true, mode: 0o644 });
+    // The server's user must be able to read the file, regardless of the umask.
+    await Deno.chmod(draft, 0o644);
+    await Deno.rename(draft, path);
+  } catch (error) {
+    await Deno.remove(draft).catch(() => {});
+    throw error;
+  }
+}
+
+/** The result of creating the functions in a database. */
+interface ExtensionCreateResult {
+  readonly action: "created" | "current" | "newer" | "standby";
+  /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
+  readonly form: "extension" | "plain" | null;
+  readonly version: string | null;
+}
+
+/** The result of installing both the files and the functions. */
+interface ExtensionInstallResult extends ExtensionCreateResult {
+  readonly files: ExtensionFilesResult;
+  readonly database: string;
+}
+
+interface InstalledState {
+  readonly inRecovery: boolean;
+  readonly extension: string | null;
+  readonly offered: string | null;
+  /** The body of the function that returns the version of a plain SQL installation. */
+  readonly plain: string | null;
+}
+
+/**
+ * Reads only the catalogs, because the database's owner is not trusted. Lookalike functions that no superuser owns
+ * count as absent, and the scripts refuse to install beside them.
+ */
+const INSTALLED_STATE_QUERY = `
+select pg_catalog.pg_is_in_recovery() as "inRecovery",
+  (select extversion from pg_catalog.pg_extension where extname = 'pgraft') as extension,
+  (select default_version from pg_catalog.pg_available_extensions where name = 'pgraft') as offered,
+  (select p.prosrc from pg_catalog.pg_proc as p
+     join pg_catalog.pg_namespace as n on n.oid = p.pronamespace
+     join pg_catalog.pg_roles as r on r.oid = p.proowner
+     join pg_catalog.pg_roles as o on o.oid = n.nspowner
+   where n.nspname = 'pgraft' and p.proname = '_schema_version' and p.pronargs = 0
+     and r.rolsuper and o.rolsuper) as plain`;
+
+/**
+ * Installs the extension's files on this node and, where its server is the primary, makes the
+ * functions in a database.
+ *
+ * @param instance This node's PostgreSQL.
+ * @param database The database's name.
+ * @throws {Problem} If PostgreSQL rejects the installation.
+ */
+export async function installExtension(
+  instance: Instance,
+  database: string,
+): Promise<ExtensionInstallResult> {
+  const files = await installFilesForInstance(instance);
+  try {
+    return { files, database, ...await create(instance, database) };
+  } catch (error) {
+    if (!(error instanceof InstanceError)) throw error;
+    throw new Problem("conflict", error.message, { cause: error });
+  }
+}
+
+/** Installs the extension's files where this node's server looks for them. */
+async function installFilesForInstance(
+  instance: Instance,
+): Promise<ExtensionFilesResult> {
+  const rows = await instance.query<{ setting: string }>(
+    "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
+  );
+  const shareDir = rows[0]?.setting ?? "";
+  if (shareDir.startsWith("/")) return await installExtensionFiles(shareDir);
+  const why = "The server does not say where it looks for extensions";
+  return { kind: "not_writable", directory: shareDir, why, version: null };
+}
+
+async function create(
+  instance: Instance,
+  database: string,
+): Promise<ExtensionCreateResult> {
+  const connection = await instance.open({
+    timeoutMs: STATEMENT_TIMEOUT_MS,
+    database,
+    // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
+    settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
+  });
+  try {
+    return await createIfMissing(connection);
+  } finally {
+    await connection.end();
+  }
+}
+
+async function createIfMissing(
+  connection: DedicatedConnection,
+): Promise<ExtensionCreateResult> {
+  const run = (sql: string): Promise<unknown[]> =>
+    connection.run(sql, [], STATEMENT_TIMEOUT_MS);
+  const [installed] = await connection.run<InstalledState>(
+    INSTALLED_STATE_QUERY,
+    [],
+    STATEMENT_TIMEOUT_MS,
+  );
+  if (!installed || installed.inRecovery) {
+    return { action: "standby", form: null, version: null };
+  }
+  if (installed.extension !== null) {
+    return acceptInstalled("extension", installed.extension);
+  }
+  if (installed.plain !== null) {
+    const version = /'([\d.]+)'/.exec(installed.plain)?.[1] ?? "0";
+    return acceptInstalled("plain", version);
+  }
+  const version = EXTENSION_VERSION;
+  const isOffered = installed.offered !== null &&
+    compareVersions(installed.offered, version) >= 0;
+  await run(
+    isOffered ? `CREATE EXTENSION pgraft VERSION '${version}'` : plainSql(),
+  );
+  return {
+    action: "created",
+    form: isOffered ? "extension" : "plain",
+    version,
+  };
+}
+
+function acceptInstalled(
+  form: "extension" | "plain",
+  version: string,
+): ExtensionCreateResult {
+  const age = compareVersions(version, EXTENSION_VERSION);
+  if (age >= 0) return { action: age > 0 ? "newer" : "current", form, version };
+  const drop = form === "plain" ? "SCHEMA pgraft CASCADE" : "EXTENSION pgraft";
+  throw new Problem(
+    "conflict",
+    `The database has version ${version} of the extension, which this pgraft cannot update: run DROP ${drop}, and install it again`,
+  );
+}
+
+/** Options of {@linkcode startExtensionInstaller}. */
+interface ExtensionInstallerOptions {
+  readonly instance: Instance;
+  readonly clock: Clock;
+  /** The epoch in which this node is the open primary; 0 while it is not. */
+  primaryEpoch(): number;
+}
+
+/** Keeps the extension installed and up to date in the control database. */
+export interface ExtensionInstaller {
+  /** Called when the primary may have changed. */
+  groupChanged(): void;
+  /** Called when the server responds, so that the extension's files can be installed. */
+  serverSeen(): void;
+  stop(): Promise<void>;
+}
+
+/** Starts the installer, which creates the extension in the control database on each new primary. */
+export function startExtensionInstaller(
+  options: ExtensionInstallerOptions,
+): ExtensionInstaller {
+  const { instance, clock, primaryEpoch } = options;
+  let doneEpoch = 0;
+  let failures = 0;
+  let hasFiles = false;
+  let timer: Timer | null = null;
+  let isStopped = false;
+  let work: Promise<void> = Promise.resolve();
+
+  function plan(delayMs: number): void {
+    if (timer || isStopped) return;
+    timer = clock.after(delayMs, () => {
+      timer = null;
+      work = work.then(attempt);
+    });
+  }
+
+  async function attempt(): Promise<void> {
+    const epoch = primaryEpoch();
+    if (isStopped || epoch === doneEpoch) return;
+    try {
+      if (epoch === 0) return;
+      const { action, form, version, files } = await installExtension(
+        instance,
+        CONTROL_DATABASE,
+      );
+      if (action === "standby") {
+        throw new Error("The server is still a standby");
+      }
+      if (action === "created") {
+        LOG.info("The extension was created", {
+          version,
+          form,
+          database: CONTROL_DATABASE,
+          ...files.kind === "not_writable" ? { why: files.why } : {},
+        });
+      }
+      doneEpoch = epoch;
+      failures = 0;
+    } catch (error) {
+      const reason = messageOf(error);
+      LOG.warning("Could not install the extension; retrying", { reason });
+      plan(backoffMs(++failures, RETRY));
+    }
+  }
+
+  return {
+    groupChanged: () => {
+      const epoch = primaryEpoch();
+      if (epoch !== 0 && epoch !== doneEpoch) plan(DELAY_MS);
+    },
+    serverSeen: () => {
+      if (hasFiles || isStopped) return;
+      hasFiles = true;
+      work = work.then(async () => {
+        hasFiles = await tryInstallFiles(instance);
+      });
+    },
+    async stop(): Promise<void> {
+      isStopped = true;
+      timer?.cancel();
+      await work;
+    },
+  };
+}
+
+/** Installs the files. Returns false if a retry is needed. */
+async function tryInstallFiles(instance: Instance): Promise<boolean> {
+  try {
+    const { kind, directory, version } = await installFilesForInstance(
+      instance,
+    );
+    if (kind === "not_writable") {
+      const way = `as root, run pgraft ctl extension files ${directory}`;
+      if (version === null) {
+        LOG.info(
+          `The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`,
+        );
+      } else {
+        LOG.warning(
+          `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
+        );
+      }
+    }
+    return true;
+  } catch (error) {
+    LOG.debug("Could not install the extension's files yet", {
+      reason: messageOf(error),
+    });
+    return false;
+  }
+}

@@ -1,0 +1,332 @@
+import {
+  formatHostPort,
+  type HostPort,
+  isLoopback,
+  messageOf,
+  parseHostPort,
+} from "../../base/mod.ts";
+import { type LeaderOperation, raftStatus, requireMember } from "../context.ts";
+import { clusterToJson, isReachable } from "../ha/status.ts";
+import { removeMember } from "../members/routes.ts";
+import { type CallDeadline, Problem } from "../platform/http/problem.ts";
+import { memberDisplayName, uptimeSeconds } from "./cluster_functions.ts";
+import {
+  type BridgeContext,
+  type BridgeOperation,
+  type JoinerIdentity,
+  requireLeader,
+} from "./context.ts";
+import {
+  type BridgeArgument,
+  requireNumberArgument,
+  requireTextArgument,
+  SqlProblem,
+} from "./statement.ts";
+
+const IDS = { min: 1, max: 1000 };
+const PORTS = { min: 1, max: 65_535 };
+const OTHER_COMMAND = 6;
+/** The timeout of the probe read in `endpoint_health`. */
+const TRY_TIMEOUT_MS = 2000;
+
+/** The values of `command_type` in the queue status. */
+const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
+  ["pgraft_add_node", 1],
+  ["pgraft_remove_node", 2],
+  ["pgraft_append_log", 3],
+  ["pgraft_log_append", 3],
+  ["pgraft_kv_put", 4],
+  ["pgraft_kv_delete", 5],
+]);
+
+/** Throws unless this node is a running member. */
+function requireRunning({ node }: BridgeContext): true {
+  requireMember(node);
+  return true;
+}
+
+function init(context: BridgeContext, args: readonly BridgeArgument[]): true {
+  if (args.length > 0) requireOwn(context, args);
+  return requireRunning(context);
+}
+
+function requireOwn(
+  { node }: BridgeContext,
+  args: readonly BridgeArgument[],
+): void {
+  const id = requireNumberArgument(args, 0, "node_id", IDS);
+  const given = addressAt(args, 1, 2);
+  const member = node.ha()?.state().members.get(node.id);
+  const own = [
+    parseHostPort(node.raftAddress),
+    member ? { host: member.host, port: member.port } : null,
+  ];
+  if (id === node.id && own.some((one) => one && isSameAddress(one, given))) {
+    return;
+  }
+  throw new SqlProblem(
+    "55000",
+    `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${
+      formatHostPort(given)
+    }`,
+    "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
+  );
+}
+
+function isSameAddress(a: HostPort, b: HostPort): boolean {
+  return a.port === b.port &&
+    (a.host === b.host || isLoopback(a.host) && isLoopback(b.host));
+}
+
+function addressAt(
+  args: readonly BridgeArgument[],
+  hostAt: number,
+  portAt: number,
+): HostPort {
+  const host = requireTextArgument(args, hostAt, "address").trim();
+  if (host === "") {
+    throw new SqlProblem("22023", "invalid address: it is empty");
+  }
+  return { host, port: requireNumberArgument(args, portAt, "port", PORTS) };
+}
+
+async function add(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<true> {
+  requireRunning(context);
+  requireLeader(context);
+  const { node } = context;
+  const isShort = args.length === 2;
+  const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
+  const address = isShort
+    ? peerAt(args)
+    : formatHostPort(addressAt(args, 1, 2));
+  refuseDouble(context, id, address);
+  const { incarnation, key } = await identityOf(context, id, address);
+  const order: LeaderOperation = {
+    kind: "add",
+    id,
+    incarnation,
+    key,
+    address,
+    role: "voter",
+    expectedIndex: null,
+  };
+  await node.order(order, end);
+  return true;
+}
+
+function peerAt(args: readonly BridgeArgument[]): string {
+  const peer = requireTextArgument(args, 0, "peer").trim();
+  const at = parseHostPort(peer);
+  if (at) return formatHostPort(at);
+  throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
+}
+
+function refuseDouble(
+  { node }: BridgeContext,
+  id: number,
+  address: string,
+): void {
+  const { members } = raftStatus(node);
+  const same = members.find((member) =>
+    member.id === id || member.address === address
+  );
+  if (!same) return;
+  throw new SqlProblem(
+    "42710",
+    `Node ${same.id} at ${same.address} is a member already`,
+  );
+}
+
+async function identityOf(
+  context: BridgeContext,
+  id: number,
+  address: string,
+): Promise<JoinerIdentity> {
+  try {
+    return await context.identityAt(id, address);
+  } catch (error) {
+    throw new SqlProblem(
+      "08001",
+      `No node ${id} answers at ${address}: ${messageOf(error)}`,
+      "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
+    );
+  }
+}
+
+async function remove(
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  end: CallDeadline,
+): Promise<true> {
+  requireRunning(context);
+  const id = requireNumberArgument(args, 0, "node_id", IDS);
+  requireLeader(context);
+  const { node } = context;
+  if (!raftStatus(node).members.some((member) => member.id === id)) {
+    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+  }
+  await removeMember(node, id, { force: false, keepsSecret: false, end });
+  return true;
+}
+
+function queue({ pending }: BridgeContext): unknown {
+  return [...pending].map((change, i) => {
+    const type = COMMAND_TYPES.get(change.operation) ?? OTHER_COMMAND;
+    const values = change.arguments;
+    const isMember = type <= 2;
+    const id = isMember ? values.find((one) => typeof one === "number") : null;
+    return {
+      cmd_position: i + 1,
+      command_type: type,
+      node_id: id ?? null,
+      address: isMember
+        ? values.find((one) => typeof one === "string") ?? null
+        : null,
+      port: isMember && values.length === 3 ? values[2] : null,
+      log_data: isMember ? null : values.map(String).join(", "),
+    };
+  });
+}
+
+/** The operations on the membership. */
+export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
+  pgraft_init: init,
+  pgraft_start: requireRunning,
+  pgraft_stop: (context) => {
+    context.stopNode();
+    return true;
+  },
+  pgraft_add_node: add,
+  pgraft_remove_node: remove,
+  pgraft_get_queue_status: queue,
+};
+
+function url(scheme: string, address: string): string {
+  return address === "" ? "" : `${scheme}://${address}`;
+}
+
+function apiOf({ node }: BridgeContext, id: number): string {
+  return node.machine.members().get(id)?.api ?? "";
+}
+
+function memberList(context: BridgeContext): unknown {
+  const { members, leaderId } = raftStatus(context.node);
+  const { peers, api } = context.node.schemes;
+  return members.map((member) => ({
+    memberID: String(member.id),
+    peerURLs: url(peers, member.address),
+    clientURLs: url(api, apiOf(context, member.id)),
+    status: member.id === leaderId
+      ? "leader"
+      : isReachable(context.node, member)
+      ? "follower"
+      : "unavailable",
+  }));
+}
+
+function memberDetails(context: BridgeContext): unknown {
+  const { members, leaderId } = raftStatus(context.node);
+  const { peers, api } = context.node.schemes;
+  return members.map((member) => ({
+    ID: String(member.id),
+    Name: memberDisplayName(context, member.id),
+    PeerURLs: url(peers, member.address),
+    ClientURLs: url(api, apiOf(context, member.id)),
+    IsLeader: member.id === leaderId,
+    IsLearner: member.role === "learner",
+  }));
+}
+
+function clusterHealth(context: BridgeContext): unknown {
+  const { members, leaderId } = raftStatus(context.node);
+  return members.map((member) => ({
+    member: memberDisplayName(context, member.id),
+    isLeader: member.id === leaderId,
+    isLearner: member.role === "learner",
+    health: isReachable(context.node, member),
+  }));
+}
+
+function endpointStatus(context: BridgeContext): unknown {
+  const { node } = context;
+  const raft = raftStatus(node);
+  return [{
+    endpoint: node.apiAddress,
+    isLeader: raft.leaderId === node.id,
+    raftTerm: raft.term,
+    raftIndex: raft.commitIndex,
+    raftAppliedIndex: raft.appliedIndex,
+    dbSize: raft.logSizeBytes,
+    leader: raft.leaderId,
+    leaderIndex: raft.commitIndex,
+    uptime: uptimeSeconds(context),
+  }];
+}
+
+async function endpointHealth({ node }: BridgeContext): Promise<unknown> {
+  const startedAtMs = node.nowMs();
+  let health = true;
+  try {
+    raftStatus(node);
+    await node.raft.read(() => {}, { timeoutMs: TRY_TIMEOUT_MS });
+  } catch {
+    health = false;
+  }
+  const took = `${(node.nowMs() - startedAtMs).toFixed(3)}ms`;
+  return [{ endpoint: node.apiAddress, health, took }];
+}
+
+function overview({ node }: BridgeContext): unknown {
+  const { leader_id, primary, sync, members } = clusterToJson(
+    node,
+  );
+  return members.map((member) => ({
+    node_id: member.id,
+    name: member.name,
+    kind: member.kind,
+    role: member.role,
+    state: member.state,
+    raft: member.raft,
+    is_leader: member.id === leader_id,
+    is_primary: member.id === primary?.id,
+    host: member.host ?? null,
+    port: member.port ?? null,
+    timeline: member.timeline ?? null,
+    lsn: member.lsn ?? null,
+    lag_bytes: member.lag_bytes ?? null,
+    sync: sync?.standbys.includes(member.id) ?? false,
+    last_contact_ms: member.last_contact_ms,
+    trouble: member.trouble ?? null,
+  }));
+}
+
+/** The views of the members. */
+export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
+  cluster_overview: overview,
+  member_list: memberList,
+  member_details: memberDetails,
+  cluster_health: clusterHealth,
+  cluster_info: ({ node }) => {
+    const raft = raftStatus(node);
+    return [{
+      clusterID: node.clusterNumber,
+      memberCount: raft.members.length,
+      leader: raft.leaderId,
+      raftTerm: raft.term,
+      raftIndex: raft.commitIndex,
+      raftAppliedIndex: raft.appliedIndex,
+    }];
+  },
+  endpoint_status: endpointStatus,
+  endpoint_health: endpointHealth,
+  auth_status: ({ hasAdminToken }) => [{
+    enabled: hasAdminToken,
+    revision: 0,
+  }],
+  alarm_list: ({ node }) =>
+    node.isDiskFull() ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
+};

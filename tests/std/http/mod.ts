@@ -1,0 +1,7 @@
+/**
+ * A stand-in for `@std/http`: server-sent events, with the same names and types.
+ * See `tests/std/README.md`.
+ *
+ * @module
+ */
+export * from "./server_sent_event_stream.ts";
