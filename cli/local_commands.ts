@@ -192,10 +192,10 @@ async function recover(
 ): Promise<number> {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
-  const { openQuorumRecovery } = await import("../server/mod.ts");
+  const { openQuorumRecovery, STATE_PARTS } = await import("../server/mod.ts");
   let done: string;
   try {
-    await using recovery = await openQuorumRecovery(config);
+    await using recovery = await openQuorumRecovery(config, STATE_PARTS);
     const { lines, lost } = recovery;
     await io.err(
       `${escapeLines(lines.join("\n"))}\n` +

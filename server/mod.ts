@@ -6,10 +6,18 @@
  */
 export { previewRestore, restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
-export { rehearseMajorUpgrade, upgradeMajor } from "./ha/major_upgrade.ts";
+export { dropRootPrivileges } from "./members/drop_root.ts";
 export { checkHost } from "./members/host_checks.ts";
-export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_node.ts";
+export {
+  rejoinLocalNode,
+  stopLocalNode,
+  wipeLocalNode,
+} from "./members/local_commands.ts";
+export { rehearseMajorUpgrade, upgradeMajor } from "./members/major_upgrade.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";
-export { refuseOtherFormat, refuseUnmarkedDirectory } from "./platform/os/data_directory.ts";
-export { dropRootPrivileges } from "./platform/os/process_control.ts";
+export { STATE_PARTS } from "./node.ts";
+export {
+  refuseOtherFormat,
+  refuseUnmarkedDirectory,
+} from "./platform/os/data_directory.ts";
 export { runNode } from "./run.ts";

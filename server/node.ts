@@ -1,254 +1,335 @@
 import { join } from "node:path";
-import { type HostPort, messageOf, systemClock } from "../base/mod.ts";
+import type { ClusterState } from "../pg/cluster/mod.ts";
 import { createFileLogStore } from "../raft/log/mod.ts";
+import type { Leadership } from "../raft/mod.ts";
+import { ARCHIVE } from "./backup/member.ts";
+import { defineBackupMetrics } from "./backup/metrics.ts";
+import { backupRoutes, backupsToJson } from "./backup/routes.ts";
+import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
+import { patroniStatusRoutes } from "./compat/patroni_status.ts";
+import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
+import { createMetricAliases, ramdStatusRoutes } from "./compat/ramd_status.ts";
+import { configRoutes } from "./ha/config_routes.ts";
+import { Ha } from "./ha/ha.ts";
+import { findPostgres, type LocalPostgres } from "./ha/local_postgres.ts";
+import { haRoutes } from "./ha/routes.ts";
+import { SCHEDULE } from "./ha/schedule.ts";
+import { CLUSTER } from "./ha/state.ts";
+import { defineHaMetrics, roleRoutes } from "./ha/status.ts";
+import { eventRoutes } from "./health/event_routes.ts";
+import { RAFT_ROLE_WORDS, startEventPolling } from "./health/events.ts";
+import { Health } from "./health/health.ts";
+import { monitorCluster, overviewRoutes } from "./health/overview.ts";
+import { healthRoutes, serviceStatus } from "./health/routes.ts";
+import { clusterRoutes } from "./health/status.ts";
+import { etcdRoutes } from "./kv/etcd.ts";
+import { etcdLeaseRoutes } from "./kv/etcd_leases.ts";
+import { etcdWatchRoutes } from "./kv/etcd_watch.ts";
+import { kvRoutes } from "./kv/routes.ts";
+import { defineKvMetrics, KV, REPLICATED_LOG } from "./kv/state.ts";
+import { WatchHub, watchRoutes } from "./kv/watch.ts";
+import { Member } from "./member.ts";
 import {
-  createRaftServer,
-  type DriverObserver,
-  type LogIdentity,
-  type RaftServer,
-} from "../raft/mod.ts";
-import {
-  createHttpTransport,
-  type HttpTransport,
-} from "../raft/transport/mod.ts";
-import type { BackupsJson } from "./backup/schemas.ts";
-import type { BackupService } from "./backup/service.ts";
-import type { NodeStage } from "./context.ts";
-import {
-  BACKUP_DOWNLOAD,
-  findPostgres,
-  type HighAvailability,
-  type LocalPostgres,
-} from "./ha/ha.ts";
-import type { ClusterAvailability } from "./ha/metrics.ts";
-import { postgresStatus } from "./ha/responses.ts";
-import type { MemberAnswers } from "./health/questions.ts";
-import { createResourceMeter, type ResourceMeter } from "./health/resources.ts";
-import { loadFounders } from "./members/bootstrap.ts";
-import {
-  bootstrapIdOf,
-  type BootstrapResponse,
-  type Founder,
-} from "./members/bootstrap_decision.ts";
-import {
-  markRemoved,
-  rotateMemberKey,
-  stageAtStart,
-} from "./members/membership.ts";
-import { createCallHandler } from "./members/peer_calls.ts";
-import { createNodeMetrics, type NodeMetrics } from "./node_metrics.ts";
+  configAfterRestore,
+  forgetRestoreOnceFounded,
+  refuseSecondBootstrap,
+} from "./members/bootstrap.ts";
+import { checkPortsAvailable } from "./members/host_checks.ts";
+import { USED_JOIN_TOKENS } from "./members/join_token.ts";
+import { Members } from "./members/members.ts";
+import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
+import { membershipRoutes } from "./members/routes.ts";
+import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import type { HttpListenerStats } from "./platform/http/connection_table.ts";
 import {
-  type Certificates,
-  closeCertificates,
-  type FileTokenStore,
-  logTlsFailures,
-  openCertificates,
-  openTokens,
+  type ApiServer,
+  serveApi,
+  withClusterCheck,
+} from "./platform/http/api_server.ts";
+import {
+  closeCredentials,
+  openCredentials,
 } from "./platform/http/credentials.ts";
+import { openapiRoute } from "./platform/http/openapi.ts";
+import { Problem } from "./platform/http/problem.ts";
+import type { Route } from "./platform/http/route.ts";
+import { tokenRoutes } from "./platform/http/token_routes.ts";
+import { TOKENS } from "./platform/http/tokens.ts";
 import {
-  type ActivityRecorder,
-  createActivityRecorder,
-  createEventJournal,
-  type EventJournal,
-} from "./platform/observe/event_journal.ts";
+  LocalNode,
+  type LocalNodeOptions,
+  NO_HOST,
+} from "./platform/local_node.ts";
 import { logger } from "./platform/observe/logger.ts";
-import {
-  createOtelObserver,
-  createTracing,
-  exportMetrics,
-  openTelemetry,
-  type Otel,
-  type Tracing,
-} from "./platform/observe/tracing.ts";
+import { processRoutes } from "./platform/observe/routes.ts";
+import { exportMetrics } from "./platform/observe/tracing.ts";
 import {
   createConfiguredDirectory,
   markDirectory,
+  refuseOtherFormat,
 } from "./platform/os/data_directory.ts";
+import type { StatePart } from "./platform/state/machine.ts";
 import {
-  createPeerAccess,
-  ownPublicKey,
-  type PeerAccess,
-} from "./platform/peers/access.ts";
-import { createPeerDialer } from "./platform/peers/dialer.ts";
-import type { PeerRelay } from "./platform/peers/relay.ts";
-import {
-  createNodeMachine,
-  type NodeMachine,
-} from "./platform/state/machine.ts";
-import type { AttachedRouters } from "./router/attached_routers.ts";
-import type { Router } from "./router/router.ts";
-import {
-  createSyncWaiterLookup,
-  type FindSyncWaiters,
-} from "./router/service.ts";
+  CLUSTER_SECRET,
+  MEMBER_TABLE,
+  RAFT_TIMING,
+} from "./platform/state/parts.ts";
+import { routerRoutes } from "./router/routes.ts";
+import { Routing } from "./router/service.ts";
+import { SQL_QUEUE } from "./sql/queue.ts";
+import { sqlRoutes } from "./sql/routes.ts";
+import { SqlServices } from "./sql/services.ts";
 
-/** The state of a node, from its start to its end. */
-export interface Node {
-  readonly config: NodeConfig;
-  readonly version: string;
-  readonly startedAtMs: number;
-  readonly relay: PeerRelay;
-  readonly machine: NodeMachine;
-  readonly raft: RaftServer;
-  readonly metrics: NodeMetrics;
-  readonly resources: ResourceMeter;
-  /** This node's view of the cluster, for the metrics. */
-  availability: () => ClusterAvailability | null;
-  backupStatus: () => BackupsJson | null;
-  readonly identity: LogIdentity;
-  /** Aborted when the node begins to stop. */
-  readonly stopping: AbortController;
-  stage: NodeStage;
-  /** Whether the Raft server is running. */
-  raftRuns: boolean;
-  waitingFor: string | null;
-  diskFull: boolean;
-  founding: BootstrapResponse;
-  /** The local PostgreSQL; null for a witness. */
-  readonly local: LocalPostgres | null;
-  /** Finds the backends that wait for synchronous replication. */
-  readonly syncWaiters: FindSyncWaiters;
-  /** Null until the node runs as a member. */
-  ha: HighAvailability | null;
-  /** Null until then too, and on a witness. */
-  backups: BackupService | null;
-  /** Answers operators' questions; null until the services start. */
-  answers: MemberAnswers | null;
-  /** Request statistics. */
-  readonly activity: ActivityRecorder;
-  /** Null if no router is configured or it has not started yet. */
-  router: Router | null;
-  /** The routers that run alone; null on a witness. */
-  attachedRouters: AttachedRouters | null;
-  /** The events of this node and its cluster. */
-  readonly journal: EventJournal;
-  /** Traces requests; null where that is off. */
-  readonly tracing: Tracing | null;
-  readonly credentials: Credentials;
-  /** The credentials and membership for peer authentication. */
-  readonly access: PeerAccess;
-  /** Connection statistics of each port; null until it listens. */
-  readonly connections: Record<
-    "api" | "peers",
-    (() => HttpListenerStats) | null
-  >;
-}
-
-/** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
-export interface Credentials {
-  readonly certificates: Certificates;
-  readonly tokens: FileTokenStore;
-}
-
-/**
- * Loads a node's certificates and tokens, before anything starts.
- *
- * @param config The node's configuration.
- * @throws {Error} If a certificate or token is unusable.
- */
-export async function openCredentials(
-  config: NodeConfig,
-): Promise<Credentials> {
-  const certificates = await openCertificates(config, CLOCK);
-  try {
-    return { certificates, tokens: await openTokens(config, CLOCK) };
-  } catch (error) {
-    await closeCertificates(certificates);
-    throw error;
-  }
-}
-
-/** Stops watching the certificate and token files. */
-export async function closeCredentials(
-  { certificates, tokens }: Credentials,
-): Promise<void> {
-  await closeCertificates(certificates);
-  await tokens.stop();
-}
-
+/** How long a stop waits for the leadership transfer. */
+const HAND_OVER_TIMEOUT_MS = 1000;
 const LOG = logger("node");
-const CLOCK = systemClock();
 
-/**
- * Opens a node's data directory and creates its components. Peers can call the node from then on.
- *
- * @param config The node's configuration.
- * @param version The program's version.
- * @param credentials The node's certificates and tokens.
- * @returns The node, with Raft not yet started, and whether its directory is empty.
- */
-export async function openNode(
-  config: NodeConfig,
-  version: string,
-  credentials: Credentials,
-): Promise<{ node: Node; isEmpty: boolean }> {
-  const directory = config.node.dataDir;
-  const local = await findPostgres(config, () => makeDirectory(directory));
-  const holder: { node: Node | null } = { node: null };
-  const stopping = new AbortController();
-  const machine = createNodeMachine();
-  const access = createPeerAccess({
-    config,
-    clusterSecret: () => machine.secret(),
-    clock: CLOCK,
-    raft: () => holder.node?.raftRuns ? holder.node.raft : null,
-    signal: stopping.signal,
-  });
-  const { relay } = access;
-  const otel = openTelemetry(version);
-  const self = (): Node | null => holder.node;
-  const metrics = createMetrics(config, version, relay, otel, self);
-  const journal = createEventJournal(() => Date.now());
-  const tracing = otel && createTracing(otel, {
-    id: config.node.id,
-    leaderId: () => holder.node?.raft.leadership().leaderId ?? 0,
-  });
-  const observer = observerOf(metrics, journal, tracing);
-  const traced = tracing?.machine(machine) ?? machine;
-  const raft = makeRaft(config, relay, traced, observer, (full) => {
-    if (holder.node) holder.node.diskFull = full;
-    logDiskFull(full);
-  });
-  const { identity, isEmpty } = await raft.initialize();
-  const founders = await loadFounders(directory) ?? [];
-  await access.open();
-  const node: Node = {
-    config,
-    version,
-    startedAtMs: CLOCK.nowMs(),
-    relay,
-    machine,
-    raft,
-    metrics,
-    resources: createResourceMeter(config, () => servingInstance(node), CLOCK),
-    availability: () => null,
-    backupStatus: () => null,
-    identity,
-    stopping,
-    ...await stageAtStart(directory, { identity, isEmpty }, relay),
-    raftRuns: false,
-    diskFull: false,
-    founding: foundingAnswer(identity, access, isEmpty ? null : founders),
-    local,
-    syncWaiters: createSyncWaiterLookup(local, CLOCK),
-    ha: null,
-    backups: null,
-    answers: null,
-    activity: createActivityRecorder(() => relay.traffic),
-    router: null,
-    attachedRouters: null,
-    journal,
-    tracing,
-    credentials,
-    access,
-    connections: { api: null, peers: null },
-  };
-  holder.node = node;
-  relay.onPresence((peer, present) => node.ha?.presence(peer, present));
-  await access.attach(makeTransport(node));
-  return { node, isEmpty };
+/** The parts of the replicated state. */
+export const STATE_PARTS: readonly StatePart[] = [
+  MEMBER_TABLE,
+  CLUSTER_SECRET,
+  RAFT_TIMING,
+  TOKENS,
+  CLUSTER,
+  SCHEDULE,
+  USED_JOIN_TOKENS,
+  ARCHIVE,
+  KV,
+  REPLICATED_LOG,
+  SQL_QUEUE,
+];
+
+/** A node: all features, connected. It serves from its start, and becomes a {@linkcode Member} when it has joined. */
+export class Node {
+  readonly local: LocalNode;
+  readonly routes: readonly Route[];
+  readonly sql: SqlServices;
+  readonly membership: OwnMembership;
+  readonly #ha: Ha;
+  readonly #routing: Routing;
+  readonly #health: Health;
+  readonly #ended = Promise.withResolvers<Error | null>();
+  /** Resolves when the node has ended, with the error that ended it, or null. */
+  readonly ended = this.#ended.promise;
+  /** The loops and listeners that were started, for the stop. */
+  readonly #running: {
+    api?: ApiServer;
+    member?: Member | null;
+    loops?: Promise<unknown>;
+    sql?: Promise<void>;
+    raft?: Promise<void>;
+    joined?: Promise<void>;
+  } = {};
+  #onStop: NodeConfig["postgresql"]["onStop"];
+  #ending: Promise<void> | null = null;
+
+  /** Connects the features. Nothing is read or opened yet. */
+  constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
+    const node = this.local = new LocalNode(options, STATE_PARTS);
+    const ha = this.#ha = Ha.create(node, postgres);
+    const members = new Members(ha);
+    const routing = this.#routing = new Routing(ha);
+    const health = this.#health = new Health(members, routing);
+    const hub = new WatchHub(node);
+    const { settings } = this.sql = new SqlServices(
+      health,
+      hub,
+      () => void this.#end(null),
+    );
+    this.membership = new OwnMembership(members);
+    this.#onStop = node.config.postgresql.onStop;
+    defineHaMetrics(ha);
+    defineBackupMetrics(node.metrics.registry, () => backupsToJson(node));
+    defineKvMetrics(node);
+    const aliases = createMetricAliases(health);
+    const routes = [
+      ...processRoutes(node, async () => {
+        if (!settings.live.metricsEnabled) {
+          throw new Problem(
+            "not_found",
+            "pgraft.metrics_enabled is off on this node",
+          );
+        }
+        const [registry, render] = await Promise.all([
+          health.measure(),
+          aliases(),
+        ]);
+        return registry.render() + render(registry);
+      }),
+      ...tokenRoutes(node),
+      ...pageRoutes(node, roleRoutes(ha)),
+      ...haRoutes(ha),
+      ...configRoutes(ha),
+      ...membershipRoutes(members),
+      ...backupRoutes(ha),
+      ...routerRoutes(routing),
+      ...healthRoutes(health),
+      ...clusterRoutes(ha),
+      ...overviewRoutes(health),
+      ...eventRoutes(health),
+      ...kvRoutes(node),
+      ...watchRoutes(node, hub),
+      ...etcdRoutes(node),
+      ...etcdLeaseRoutes(node),
+      ...etcdWatchRoutes(node, hub),
+      ...sqlRoutes(ha),
+      ...patroniStatusRoutes(health),
+      ...patroniChangeRoutes(ha),
+      ...ramdStatusRoutes(ha),
+      ...ramdChangeRoutes(members),
+    ];
+    this.routes = [
+      ...routes.map((route) => withClusterCheck(node, route)),
+      openapiRoute(node.version, routes),
+    ];
+  }
+
+  /** Opens the node's directory and serves its API. It then bootstraps or joins the cluster, and runs as a member. */
+  static async start(
+    given: NodeConfig,
+    version: string,
+    host = NO_HOST,
+  ): Promise<Node> {
+    const { dataDir } = given.node;
+    await refuseOtherFormat(dataDir);
+    checkPortsAvailable(given);
+    const restored = await configAfterRestore(given);
+    if (restored === null) await refuseSecondBootstrap(given);
+    const config = restored ?? given;
+    const unrenewed = await tryToRenewCertificate(config);
+    if (unrenewed !== null) LOG.warning(unrenewed);
+    const credentials = await openCredentials(config);
+    const postgres = await findPostgres(config, () => makeDirectory(dataDir))
+      .catch(async (error) => {
+        await closeCredentials(credentials);
+        throw error;
+      });
+    const store = createFileLogStore(join(dataDir, "raft"), {
+      warn: (message) => LOG.warning(message),
+    });
+    const node = new Node(
+      { config, version, credentials, host, store },
+      postgres,
+    );
+    await node.#serve().catch(async (error) => {
+      await node.#end(null).catch(() => {});
+      throw error;
+    });
+    return node;
+  }
+
+  /** Describes the node's role, or what it waits for, in one line. */
+  describe(): string {
+    return serviceStatus(this.#ha);
+  }
+
+  /** Transfers leadership, closes all streams and releases all resources. */
+  async stop({ withPostgres = false } = {}): Promise<void> {
+    if (withPostgres) this.#onStop = "stop";
+    this.local.stopping.abort();
+    // Do not interrupt a bootstrap halfway. All later steps end when the Raft server stops.
+    await this.#running.raft?.catch(() => {});
+    await this.#end(null);
+    await this.#running.joined?.catch(() => {});
+  }
+
+  async #serve(): Promise<void> {
+    const [node, running, health] = [this.local, this.#running, this.#health];
+    await this.membership.open();
+    // Report a port conflict before other members rely on this node.
+    await this.#routing.start();
+    const { host, port } = running.api = await serveApi(node, this.routes);
+    LOG.info("Serving the API", { address: `${host}:${port}` });
+    node.metrics.start();
+    if (node.otel) {
+      exportMetrics(node.otel.meter, () => {
+        // An export cannot wait, so it measures for the next one.
+        void health.resources.refresh();
+        return node.metrics.registry.readings();
+      });
+    }
+    startEventPolling(node, health.recorder);
+    running.loops = Promise.all([
+      this.membership.runUpkeep(),
+      monitorCluster(health),
+    ]);
+    running.sql = this.sql.listen();
+    running.raft = running.sql.then(() => this.membership.startRaft()).then(
+      () => this.#watchRaft(),
+    );
+    running.joined = running.raft.then(() => this.#join());
+    running.joined.catch((error) =>
+      node.signal.aborted ? undefined : this.#end(error)
+    );
+    void node.raft.stopped.then((error) => {
+      node.raftRuns = false;
+      return this.#end(error);
+    });
+  }
+
+  async #join(): Promise<void> {
+    if (!await this.membership.join()) return;
+    const member = this.#running.member = await Member.start({
+      ha: this.#ha,
+      routing: this.#routing,
+      sql: this.sql,
+    });
+    await member?.started;
+    await this.membership.register();
+    await forgetRestoreOnceFounded(this.local);
+  }
+
+  /** Logs and counts what changes in the group, and passes it on. */
+  #watchRaft(): void {
+    const { raft, metrics, signal } = this.local;
+    let last: Pick<Leadership, "leaderId" | "role"> = {
+      leaderId: 0,
+      role: "follower",
+    };
+    let routed: ClusterState | null = null;
+    raft.onChange(() => {
+      if (signal.aborted) return;
+      // This runs for every batch of puts, and a full status() would cost as much as a put.
+      const now = raft.leadership();
+      const { term, leaderId, role } = now;
+      metrics.sawLeader(now);
+      if (leaderId !== last.leaderId || role !== last.role) {
+        LOG.info(
+          `This node is ${RAFT_ROLE_WORDS[role]}, ${
+            leaderId === 0 ? "no leader" : `leader ${leaderId}`
+          }`,
+          { term },
+        );
+      }
+      last = { leaderId, role };
+      if (now.removedAt !== 0) this.membership.markRemoved();
+      this.#health.recorder.observe();
+      if (this.#ha.state() === routed) return;
+      routed = this.#ha.state();
+      this.#routing.refresh();
+    });
+  }
+
+  #end(error: Error | null): Promise<void> {
+    return this.#ending ??= this.#stopAll().then(() =>
+      this.#ended.resolve(error)
+    );
+  }
+
+  async #stopAll(): Promise<void> {
+    const [node, running] = [this.local, this.#running];
+    node.stopping.abort();
+    await running.sql?.catch(() => {});
+    await Promise.all([running.api?.stop(), this.sql.stop()]);
+    await this.#routing.router?.stop();
+    await running.member?.stop(this.#onStop);
+    await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
+    // If Raft never started, it does not stop the transport. A question to a frozen member ends with it.
+    await node.peers.transport.stop();
+    await Promise.all([running.loops, running.member?.ended()]);
+    await closeCredentials(node.credentials);
+    node.metrics.stop();
+  }
 }
 
 async function makeDirectory(path: string): Promise<void> {
@@ -260,239 +341,4 @@ async function makeDirectory(path: string): Promise<void> {
       await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });
     },
   );
-}
-
-function makeRaft(
-  config: NodeConfig,
-  relay: PeerRelay,
-  stateMachine: NodeMachine,
-  observer: DriverObserver,
-  onDiskFull: (full: boolean) => void,
-): RaftServer {
-  const { cluster, node, raft } = config;
-  return createRaftServer({
-    id: node.id,
-    cluster: {
-      clusterId: cluster.name,
-      heartbeatIntervalMs: raft.heartbeatIntervalMs,
-      electionTimeoutMs: raft.electionTimeoutMs,
-      snapshotDistance: raft.snapshotDistance,
-      maxEntrySizeBytes: raft.maxEntrySizeBytes,
-    },
-    stateMachine,
-    store: createFileLogStore(join(node.dataDir, "raft"), {
-      warn: (message) => LOG.warning(message),
-    }),
-    transport: relay.transport,
-    observer,
-    onDiskFull,
-  });
-}
-
-/** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
-function observerOf(
-  { observer }: NodeMetrics,
-  journal: EventJournal,
-  tracing: Tracing | null,
-): DriverObserver {
-  const tell = (what: "taken" | "installed", sizeBytes: number): void =>
-    journal.record({
-      kind: "snapshot",
-      text: what === "taken"
-        ? `A snapshot of ${sizeBytes} bytes was taken`
-        : `The leader's snapshot of ${sizeBytes} bytes was installed`,
-      fields: { what, size_bytes: sizeBytes },
-    });
-  return {
-    ...observer,
-    ...tracing
-      ? { appending: tracing.appending, applying: tracing.applying }
-      : {},
-    snapshotTaken: (sizeBytes, tookMs) => {
-      observer.snapshotTaken?.(sizeBytes, tookMs);
-      tell("taken", sizeBytes);
-    },
-    snapshotUnreadable: (index, error) => {
-      const text =
-        `The snapshot at entry ${index} can't be read for a member that needs it: ` +
-        `${
-          messageOf(error)
-        }; another one is taken in its place. Check this node's disk`;
-      LOG.error(text);
-      journal.record({
-        kind: "snapshot",
-        text,
-        fields: { what: "unreadable", index },
-      });
-    },
-    snapshotInstalled: (sizeBytes) => {
-      observer.snapshotInstalled?.(sizeBytes);
-      tell("installed", sizeBytes);
-    },
-  };
-}
-
-function makeTransport(node: Node): HttpTransport {
-  const { config, identity } = node;
-  const { host, port } = config.raft.listen;
-  return createHttpTransport({
-    nodeId: config.node.id,
-    incarnation: identity.incarnation,
-    clusterId: config.cluster.name,
-    secret: node.access.secret,
-    keys: node.access.membership,
-    listen: { host, port },
-    names: [host, config.raft.advertise.host],
-    wire: createPeerDialer({
-      clock: CLOCK,
-      tls: node.credentials.certificates.peers,
-      isOptional: config.raft.tlsOptional,
-      onTlsFailure: logTlsFailures("peers", CLOCK),
-      onListening: (stats) => node.connections.peers = stats,
-    }),
-    onRefused: (peer, reason) => {
-      if (reason === "removed") {
-        node.relay.silence();
-        return markRemoved(node);
-      }
-      // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
-      if (reason === "unknown_member") return;
-      LOG.warning("A peer refused this node's connection", { peer, reason });
-    },
-    onTrouble: (peer, what) => LOG.info(what, { peer }),
-    onNote: (_peer, data) => node.ha?.receiveReport(data),
-    onDownload: (name) => openDownload(node, name),
-    onCall: createCallHandler({
-      id: config.node.id,
-      http: node.relay.http,
-      founding: () => ({
-        ...node.founding,
-        // A member that joined later knows no founders, but it knows that the cluster exists (R34).
-        founded: node.founding.founded ?? (hasJoined(node) ? [] : null),
-        name: config.node.name,
-        nowMs: Date.now(),
-      }),
-      memberTable: () => node.machine.members(),
-      membership: node.access.membership,
-      renewKey: (end) => rotateMemberKey(node, config.node.id, end),
-      raft: () => hasJoined(node) ? node.raft : null,
-      syncWaiters: node.syncWaiters,
-      answers: () => node.answers,
-    }),
-  });
-}
-
-async function openDownload(
-  { ha, backups }: Node,
-  name: string,
-): Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null> {
-  if (name === BACKUP_DOWNLOAD) return await ha?.backup() ?? null;
-  const segment = await backups?.serveWal(name);
-  return segment ? ReadableStream.from([segment]) : null;
-}
-
-function foundingAnswer(
-  { clusterId, incarnation }: LogIdentity,
-  access: PeerAccess,
-  founded: readonly Founder[] | null,
-): BootstrapResponse {
-  const foundingId = founded ? bootstrapIdOf(clusterId, founded) : "";
-  return { incarnation, key: ownPublicKey(access), foundingId, founded };
-}
-
-/** Whether the node is past bootstrap and join, so that its Raft server can be used. */
-export function hasJoined({ stage }: Node): boolean {
-  return stage === "running" || stage === "removed";
-}
-
-function logDiskFull(full: boolean): void {
-  if (full) {
-    LOG.error(
-      "The disk is full: writes wait until there is space, reads go on",
-    );
-  } else LOG.info("The disk has space again");
-}
-
-/** The local PostgreSQL while it is open or streams. A scrape stays out of a start, a stop and a takeover. */
-export function servingInstance(
-  { config, ha, local, stopping }: Node,
-): LocalPostgres["instance"] | null {
-  if (!ha || !local || stopping.signal.aborted) return null;
-  const report = ha.reports.report(config.node.id);
-  const isServing = ha.state().phase.kind === "open" &&
-    (report?.primary?.open || report?.state === "streaming");
-  return isServing ? local.instance : null;
-}
-
-function createMetrics(
-  config: NodeConfig,
-  version: string,
-  relay: PeerRelay,
-  otel: Otel | null,
-  node: () => Node | null,
-): NodeMetrics {
-  const metrics = createNodeMetrics({
-    mirror: otel && createOtelObserver(otel.meter),
-    node: {
-      id: config.node.id,
-      name: config.node.name,
-      cluster: config.cluster.name,
-      version,
-    },
-    status: () => {
-      const now = node();
-      return now && hasJoined(now) ? now.raft.status() : null;
-    },
-    keys: () => {
-      const machine = node()?.machine;
-      return machine
-        ? { bytes: machine.kv.sizeBytes(), quotaBytes: machine.quotaBytes() }
-        : null;
-    },
-    peers: () => {
-      const now = node();
-      return now && hasJoined(now) ? relay.http().stats() : null;
-    },
-    postgres: () => {
-      const ha = node()?.ha;
-      return ha && config.postgresql.managed
-        ? postgresStatus(ha, config.node.id)
-        : null;
-    },
-    availability: () => node()?.availability() ?? null,
-    backups: () => node()?.backupStatus() ?? null,
-    resources: () => {
-      const now = node();
-      return now && {
-        disks: now.resources.disks(),
-        isRaftDiskFull: now.diskFull,
-        postgres: now.resources.postgres(),
-      };
-    },
-    router: () => node()?.router?.lastStats() ?? null,
-    servers: () => {
-      const now = node();
-      if (!now) return [];
-      const { credentials: { certificates }, connections } = now;
-      const listeners = (["api", "peers"] as const).map((name) => ({
-        name,
-        stats: connections[name]?.() ?? null,
-        expiresAt: certificates[name]?.expiresAt() ?? null,
-      }));
-      const expiresAt = now.resources.certificateExpiresAt();
-      return [...listeners, { name: "postgresql", stats: null, expiresAt }];
-    },
-  });
-  if (!otel) return metrics;
-  exportMetrics(otel.meter, () => {
-    // An export cannot wait, so it measures for the next one.
-    void node()?.resources.refresh();
-    return metrics.registry.readings();
-  });
-  return metrics;
-}
-
-/** Where peers reach this node. */
-export function advertisedRaftAddress({ raft }: NodeConfig): HostPort {
-  return raft.advertise;
 }

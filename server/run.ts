@@ -1,11 +1,15 @@
 import { messageOf, systemClock } from "../base/mod.ts";
-import type { ReloadOutcome } from "./context.ts";
-import { type RunningNode, startNode } from "./member.ts";
-import { refuseWipedNode } from "./members/local_node.ts";
+import { refuseWipedNode } from "./members/local_commands.ts";
+import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { formatConfigProblem } from "./platform/config/origin.ts";
 import { changedSettings } from "./platform/config/report.ts";
+import {
+  NO_HOST,
+  type NodeHost,
+  type ReloadOutcome,
+} from "./platform/local_node.ts";
 import { logger, type LogLevelControl } from "./platform/observe/logger.ts";
 import { configureLogging, openLogFile } from "./platform/observe/logging.ts";
 import {
@@ -20,7 +24,6 @@ import {
   type ServiceNotifier,
   startServiceNotifier,
 } from "./platform/os/service_notifier.ts";
-import { NO_HOST, type NodeHost } from "./sql/services.ts";
 
 const LOG = logger("node");
 /** The settings that change without a restart. */
@@ -150,21 +153,21 @@ async function runOnce(
 ): Promise<number | "suspended"> {
   const { dataDir } = config.node;
   using held = new DisposableStack();
-  let node: RunningNode;
+  let node: Node;
   {
     using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
     if (signals.exit.signal.aborted) return 0;
     await refuseWipedNode(dataDir);
-    node = await startNode(config, version, host);
+    node = await Node.start(config, version, host);
     held.use(await holdPidFile(dataDir));
   }
   signals.reload = createReloadHandler({
     config,
     load,
-    logLevel: node.logLevel,
+    logLevel: node.local.logLevel,
   });
   held.defer(() => signals.reload = NO_HOST.reloadConfig);
-  service?.ready(node.describe);
+  service?.ready(() => node.describe());
   const end = await Promise.race([signals.request.promise, node.ended]);
   if (end === null) return 0;
   if (typeof end !== "string") {

@@ -1,8 +1,5 @@
-import {
-  CHANGE_RESPONSE,
-  type ChangeJson,
-  DRY_RUN_RESPONSE,
-} from "../../server/ha/schemas.ts";
+import { type ChangeJson, DRY_RUN_RESPONSE } from "../../server/ha/schemas.ts";
+import { CHANGE_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
   flagOption,

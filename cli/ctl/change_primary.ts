@@ -6,11 +6,11 @@ import {
   NEW_PRIMARY_RESPONSE,
   type NewPrimaryJson,
 } from "../../server/ha/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/schemas.ts";
 import {
   MOVE_RISKS_RESPONSE,
   SURVEY_RESPONSE,
-} from "../../server/health/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
+} from "../../server/router/schemas.ts";
 import {
   type CliCommand,
   flagOption,

@@ -7,12 +7,12 @@ import {
 } from "../../base/mod.ts";
 import {
   CLUSTER_RESPONSE,
+  DRILL_RESPONSE,
   HISTORY_RESPONSE,
   type HistoryRecordJson,
   NODES_RESPONSE,
   RESTART_CHECK_RESPONSE,
 } from "../../server/ha/schemas.ts";
-import { DRILL_RESPONSE } from "../../server/health/schemas.ts";
 import type { JsonOf } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,

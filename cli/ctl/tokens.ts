@@ -1,10 +1,10 @@
+import { RIGHTS } from "../../server/platform/http/problem.ts";
 import {
   TOKEN_CREATED_RESPONSE,
   TOKEN_REVOKED_RESPONSE,
   type TokenJson,
   TOKENS_RESPONSE,
-} from "../../server/ha/schemas.ts";
-import { RIGHTS } from "../../server/platform/http/problem.ts";
+} from "../../server/platform/http/schemas.ts";
 import {
   choiceType,
   type CliCommand,

@@ -25,6 +25,7 @@ import {
   segmentOfName,
   walSegmentName,
 } from "../../pg/instance/mod.ts";
+import { BACKLOG_DIRECTORY } from "../platform/os/data_directory.ts";
 import {
   archivingMembers,
   type BackupMember,
@@ -42,9 +43,6 @@ const MAX_SAVES_PER_ROUND = 16;
 /** The backlog must never fill the disk: it does not grow below the first, and shrinks below the second. */
 const FREE_BYTES = { toGrow: 512 * 1024 ** 2, toStay: 256 * 1024 ** 2 };
 const SAVED_NAME = /^\d+-([0-9A-F]{24})$/;
-
-/** The directory of the backlog, in the node's own. */
-export const BACKLOG_DIRECTORY = "wal_backlog";
 
 type Bytes = Uint8Array<ArrayBuffer>;
 

@@ -7,12 +7,15 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import {
+  applyArchiveCommand,
   type ArchiveCommand,
+  type ArchiveResult,
   type ArchiveState,
   BACKUP_KEYS_FILE,
   type BackupKey,
   type KeyChange,
   missingKeys,
+  NO_ARCHIVE,
   parseWalHistory,
   targetProblems,
   type WalArchive,
@@ -26,9 +29,13 @@ import {
   requireLsn,
   WAL_END_QUERY,
 } from "../../pg/instance/mod.ts";
-import type { HighAvailability, LocalPostgres } from "../ha/ha.ts";
+import type { Ha } from "../ha/ha.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { valuePart } from "../platform/state/machine.ts";
 
 const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;
@@ -38,10 +45,9 @@ const MIN_DIFFERENT_DIGITS = 8;
 /** What the backup service needs of its node. */
 export interface BackupMember extends LocalPostgres {
   readonly config: NodeConfig;
-  readonly ha: Pick<
-    HighAvailability,
-    "state" | "reports" | "confirm" | "clock"
-  >;
+  readonly ha:
+    & Pick<Ha, "state" | "reports" | "confirm">
+    & Pick<LocalNode, "clock">;
   /** Aborted when the node stops. */
   readonly signal: AbortSignal;
   state(): ArchiveState;
@@ -226,3 +232,15 @@ export async function keepKeys(
     withKeys(ring, kept, false).map(({ secret }) => `${secret}\n`).join(""),
   );
 }
+
+/** How far WAL is archived, and the base backups. */
+export const ARCHIVE = valuePart<ArchiveState, ArchiveCommand, ArchiveResult>({
+  id: 10,
+  name: "archive",
+  empty: NO_ARCHIVE,
+  apply: (state, command, { index, machine }) =>
+    applyArchiveCommand(state, command, {
+      index,
+      openEpoch: openEpochOf(machine),
+    }),
+});

@@ -27,7 +27,7 @@ import {
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import { markRestored } from "../members/bootstrap.ts";
-import { lockLocalNode } from "../members/local_node.ts";
+import { lockLocalNode } from "../members/local_commands.ts";
 import { tryToRenewCertificate } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";

@@ -2,7 +2,6 @@ import * as v from "valibot";
 import { formatLsn, present } from "../../base/mod.ts";
 import {
   activeBackupJob,
-  type ArchiveResult,
   areKeysKept,
   type BackupChange,
   backupHealthOf,
@@ -17,11 +16,8 @@ import {
   type WalArchive,
   whyNotDelete,
 } from "../../pg/archive/mod.ts";
-import {
-  type NodeContext,
-  proposeForCall,
-  requireHaForChange,
-} from "../context.ts";
+import type { Ha } from "../ha/ha.ts";
+import { CLUSTER } from "../ha/state.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -32,7 +28,8 @@ import {
 } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Route, RouteCall } from "../platform/http/route.ts";
-import { archivingMembers, generateBackupKey } from "./member.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { ARCHIVE, archivingMembers, generateBackupKey } from "./member.ts";
 import {
   BACKUP_JOB_RESPONSE,
   BACKUP_KEY_RESPONSE,
@@ -73,59 +70,53 @@ const COPY_BODY = v.strictObject({
 });
 
 async function requireArchive(
-  context: NodeContext,
+  ha: Ha,
   call: RouteCall,
 ): Promise<WalArchive> {
-  await requireHaForChange(context, call).confirm();
-  const { archive } = context.machine.archive();
+  await ha.confirmedFor(call);
+  const { archive } = ha.node.state(ARCHIVE);
   if (archive) return archive;
   throw new Problem(
     "conflict",
-    backupHealthToJson(context)?.problems.join(". ") ??
+    backupHealthToJson(ha.node)?.problems.join(". ") ??
       "There is no backup target: set target in [backup] on all data members, and restart pgraft",
   );
 }
 
 /** Returns the newest job after the change. */
 async function propose(
-  context: NodeContext,
+  node: LocalNode,
   call: RouteCall,
   change: BackupChange | KeyChange,
 ): Promise<BackupJob | null> {
-  const bytes = await proposeForCall(
-    context,
-    call,
-    "archive",
-    new TextEncoder().encode(JSON.stringify(change)),
-  );
-  const result: ArchiveResult = JSON.parse(new TextDecoder().decode(bytes));
+  const result = await node.proposer.proposeOnce(ARCHIVE, change, call);
   if (result.kind === "refused") throw new Problem("conflict", result.why);
   return result.newestJob;
 }
 
 async function changeBackups(
-  context: NodeContext,
+  node: LocalNode,
   call: RouteCall,
   change: BackupChange,
 ): Promise<BackupJobJson> {
   return backupJobToJson(
-    present(await propose(context, call, change), "a job"),
+    present(await propose(node, call, change), "a job"),
   );
 }
 
 async function changeKeys(
-  context: NodeContext,
+  ha: Ha,
   call: RouteCall,
   change: KeyChange,
 ): Promise<BackupKeyJson> {
-  await requireArchive(context, call);
-  await propose(context, call, change);
+  await requireArchive(ha, call);
+  await propose(ha.node, call, change);
   // A follower may not have applied the change yet.
-  await requireArchive(context, call);
-  return present(backupKeyToJson(context), "a backup key");
+  await requireArchive(ha, call);
+  return present(backupKeyToJson(ha.node), "a backup key");
 }
 
-function keyRoutes(context: NodeContext): Route[] {
+function keyRoutes(ha: Ha): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -136,7 +127,7 @@ function keyRoutes(context: NodeContext): Route[] {
       handle: async (_input, call) =>
         respondWith(
           BACKUP_KEY_RESPONSE,
-          await changeKeys(context, call, {
+          await changeKeys(ha, call, {
             type: "keys",
             keys: [generateBackupKey()],
             replaces: true,
@@ -154,7 +145,7 @@ function keyRoutes(context: NodeContext): Route[] {
       handle: async ({ body }, call) =>
         respondWith(
           BACKUP_KEY_RESPONSE,
-          await changeKeys(context, call, {
+          await changeKeys(ha, call, {
             type: "keys_kept",
             ids: body.key_ids,
           }),
@@ -163,7 +154,7 @@ function keyRoutes(context: NodeContext): Route[] {
   ];
 }
 
-function deleteRoute(context: NodeContext): Route {
+function deleteRoute(ha: Ha): Route {
   return defineRoute({
     method: "DELETE",
     path: "/v1/backups/:backup",
@@ -175,7 +166,7 @@ function deleteRoute(context: NodeContext): Route {
     query: { dry_run: booleanParameter("Only check that it can be deleted") },
     answers: jsonAnswers(BACKUP_RESPONSE),
     handle: async ({ params, query }, call) => {
-      const archive = await requireArchive(context, call);
+      const archive = await requireArchive(ha, call);
       const backup = findBackup(archive.backups, params.backup);
       if (!backup) {
         throw new Problem(
@@ -186,7 +177,7 @@ function deleteRoute(context: NodeContext): Route {
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
       if (!query.dry_run) {
-        await changeBackups(context, call, {
+        await changeBackups(ha.node, call, {
           type: "delete",
           ids: [backup.id],
         });
@@ -200,7 +191,7 @@ function deleteRoute(context: NodeContext): Route {
 }
 
 /** The routes of backups. */
-export function backupRoutes(context: NodeContext): Route[] {
+export function backupRoutes(ha: Ha): Route[] {
   return [
     defineRoute({
       method: "GET",
@@ -208,10 +199,10 @@ export function backupRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The archive, its backups and their jobs",
       answers: jsonAnswers(BACKUPS_RESPONSE),
-      handle: () => respondWith(BACKUPS_RESPONSE, backupsToJson(context)),
+      handle: () => respondWith(BACKUPS_RESPONSE, backupsToJson(ha.node)),
     }),
-    deleteRoute(context),
-    ...keyRoutes(context),
+    deleteRoute(ha),
+    ...keyRoutes(ha),
     defineRoute({
       method: "POST",
       path: "/v1/backup-job",
@@ -220,11 +211,11 @@ export function backupRoutes(context: NodeContext): Route[] {
       body: jsonBody(JOB_BODY),
       answers: jsonAnswers(BACKUP_JOB_RESPONSE, [201]),
       handle: async ({ body }, call) => {
-        await requireArchive(context, call);
+        await requireArchive(ha, call);
         const task: BackupTask = body;
         return respondWith(
           BACKUP_JOB_RESPONSE,
-          await changeBackups(context, call, {
+          await changeBackups(ha.node, call, {
             type: "request",
             task,
             atMs: Date.now(),
@@ -240,7 +231,7 @@ export function backupRoutes(context: NodeContext): Route[] {
       summary: "Cancel the backup or test restore that is under way",
       answers: jsonAnswers(BACKUP_JOB_RESPONSE),
       handle: async (_input, call) => {
-        const job = activeBackupJob(await requireArchive(context, call));
+        const job = activeBackupJob(await requireArchive(ha, call));
         if (!job) {
           throw new Problem(
             "not_found",
@@ -249,7 +240,7 @@ export function backupRoutes(context: NodeContext): Route[] {
         }
         return respondWith(
           BACKUP_JOB_RESPONSE,
-          await changeBackups(context, call, {
+          await changeBackups(ha.node, call, {
             type: "fail",
             id: job.id,
             text: "It was cancelled",
@@ -263,25 +254,25 @@ export function backupRoutes(context: NodeContext): Route[] {
 
 /** How far backups protect the cluster; null if no member has a target. */
 export function backupHealthToJson(
-  { machine }: NodeContext,
+  { machine }: LocalNode,
 ): BackupsJson["health"] {
   return backupHealthOf(
-    machine.archive(),
-    archivingMembers(machine.cluster()),
+    machine.get(ARCHIVE),
+    archivingMembers(machine.get(CLUSTER)),
     Date.now(),
   );
 }
 
 /** The key in use, without its secret; null before the first archive. */
 function backupKeyToJson(
-  { machine }: NodeContext,
+  { machine }: LocalNode,
 ): BackupKeyJson | null {
-  const state = machine.archive();
+  const state = machine.get(ARCHIVE);
   const key = state.keys.at(-1);
   return key
     ? {
       id: key.id,
-      encrypts: isEncrypting(state, archivingMembers(machine.cluster())),
+      encrypts: isEncrypting(state, archivingMembers(machine.get(CLUSTER))),
       is_kept: areKeysKept(state),
     }
     : null;
@@ -338,13 +329,13 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
 }
 
 /** The archive and its backups, as a node knows them. */
-export function backupsToJson(context: NodeContext): BackupsJson {
-  const { archive } = context.machine.archive();
+export function backupsToJson(node: LocalNode): BackupsJson {
+  const { archive } = node.state(ARCHIVE);
   const current = new Set(archive && currentBackups(archive));
   return {
-    health: backupHealthToJson(context),
+    health: backupHealthToJson(node),
     archive: archive && archiveToJson(archive),
-    key: backupKeyToJson(context),
+    key: backupKeyToJson(node),
     backups:
       archive?.backups.map((one) => backupToJson(one, current.has(one))) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],

@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { BACKUP_HEALTH_SCHEMA } from "../ha/schemas.ts";
 import {
   described,
   type JsonOf,
@@ -8,11 +9,6 @@ import {
 
 /** The name of a backup. It starts with a letter, so that it is no time and no ID. */
 export const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;
-
-export const BACKUP_HEALTH_SCHEMA = described(
-  v.nullable(v.object({ text: v.string(), problems: v.array(v.string()) })),
-  "How far backups protect the cluster; null if no member has a backup target",
-);
 
 export const BACKUP_RESPONSE = responseSchema("A base backup", {
   id: v.string(),

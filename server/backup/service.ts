@@ -8,7 +8,6 @@ import {
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
-  type ArchiveResult,
   NO_ARCHIVE,
   openArchivedWal,
   planRestore,
@@ -24,15 +23,15 @@ import {
   grantOf,
 } from "../../pg/cluster/mod.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
-import { downloadFromMember } from "../ha/ha.ts";
-import type { Node } from "../node.ts";
+import type { Ha } from "../ha/ha.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { createPartProposer } from "../platform/state/propose.ts";
 import { createCommandHandover } from "./archive_command.ts";
 import { createArchiver, manageArchive } from "./archiver.ts";
 import { createWalBacklog } from "./backlog.ts";
 import { createJobWorker } from "./jobs.ts";
 import {
+  ARCHIVE,
   type BackupMember,
   keepKeys,
   type ServingCopy,
@@ -240,28 +239,33 @@ function createArchiveClone(
   };
 }
 
-/** Starts the backup service of a member; null on a witness. */
-export function startNodeBackups(node: Node): BackupService | null {
-  const { config, local, ha, raft, machine, relay, stopping: { signal } } =
-    node;
-  if (!local || !ha) return null;
-  return startBackupService({
-    ...{ ...local, config, ha, signal },
-    state: machine.archive,
-    onChange: raft.onChange,
+/** Starts the backup service of a data member. */
+export function startBackups(ha: Ha, local: LocalPostgres): BackupService {
+  const { node } = ha;
+  const { config, signal } = node;
+  const service = startBackupService({
+    ...local,
+    config,
+    signal,
+    ha: {
+      state: () => ha.state(),
+      confirm: () => ha.confirm(),
+      reports: ha.reports,
+      clock: node.clock,
+    },
+    state: () => node.state(ARCHIVE),
+    onChange: (listener) => node.raft.onChange(listener),
     isMember: () => node.stage === "running",
     async propose(command): Promise<void> {
       signal.throwIfAborted();
-      const data = new TextEncoder().encode(JSON.stringify(command));
-      const bytes = await createPartProposer(raft)({
-        part: "archive",
-        once: null,
-        data,
-      }, {});
-      const result: ArchiveResult = JSON.parse(new TextDecoder().decode(bytes));
+      const result = await node.internal.propose(ARCHIVE, command);
       if (result.kind === "refused") throw new Error(result.why);
     },
-    download: (from, name) =>
-      downloadFromMember(raft, relay.http(), from, name, signal),
+    download: (from, name) => node.download(from, name, signal),
   });
+  node.peers.downloads.push(async (name) => {
+    const segment = await service.serveWal(name);
+    return segment && ReadableStream.from([segment]);
+  });
+  return service;
 }

@@ -7,7 +7,6 @@ import {
   type SyncMode,
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
-import { type NodeContext, requireHa, requireHaForChange } from "../context.ts";
 import {
   changeConfig,
   currentClusterConfig,
@@ -15,7 +14,7 @@ import {
   parseClusterChanges,
 } from "../ha/cluster_config.ts";
 import { PARAMETER_VALUES, parameterChangesOf } from "../ha/config_routes.ts";
-import type { HighAvailability } from "../ha/ha.ts";
+import type { Ha } from "../ha/ha.ts";
 import { requestMemberTask } from "../ha/member_tasks.ts";
 import {
   failOver,
@@ -24,7 +23,6 @@ import {
   waitForClusterState,
 } from "../ha/operator_requests.ts";
 import { requireMajority, scheduleJob } from "../ha/routes.ts";
-import { nameOfMember } from "../ha/status.ts";
 import {
   defineRoute,
   EMPTY_BODY,
@@ -42,6 +40,7 @@ import { reloadConfigFile } from "../platform/observe/routes.ts";
 import {
   nextScheduledJob,
   parseScheduledTime,
+  patroniScheduleRoutes,
   recodeProblem,
   respondWithText,
   textAnswers,
@@ -76,8 +75,18 @@ const CONFIG_BODY = v.strictObject({
 
 type ConfigBody = v.InferOutput<typeof CONFIG_BODY>;
 
+/** Patroni's routes that change something. */
+export function patroniChangeRoutes(ha: Ha): Route[] {
+  return [
+    ...patroniConfigRoutes(ha),
+    ...patroniSwitchoverRoutes(ha),
+    ...patroniTaskRoutes(ha),
+    ...patroniScheduleRoutes(ha),
+  ];
+}
+
 /** Patroni's routes of the dynamic configuration. */
-export function patroniConfigRoutes(context: NodeContext): Route[] {
+function patroniConfigRoutes(ha: Ha): Route[] {
   const answers = jsonAnswers(PATRONI_CONFIG_RESPONSE);
   return [
     {
@@ -86,7 +95,7 @@ export function patroniConfigRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Patroni: the configuration",
       answers,
-      handle: (call) => show(requireHa(context).state(), call),
+      handle: (call) => show(ha.joined().state(), call),
     },
     ...(["PATCH", "PUT"] as const).map((method) =>
       defineRoute({
@@ -98,7 +107,7 @@ export function patroniConfigRoutes(context: NodeContext): Route[] {
         } the configuration`,
         body: jsonBody(CONFIG_BODY),
         answers,
-        handle: ({ body }, call) => change(context, body, call),
+        handle: ({ body }, call) => change(ha, body, call),
       })
     ),
   ];
@@ -123,7 +132,7 @@ function show(state: ClusterState, { identity }: RouteCall): RouteResponse {
 }
 
 async function change(
-  context: NodeContext,
+  shared: Ha,
   body: ConfigBody,
   call: RouteCall,
 ): Promise<RouteResponse> {
@@ -137,8 +146,7 @@ async function change(
       "postgresql.parameters: PUT needs all parameters with their values; use PATCH to change a part",
     );
   }
-  const ha = requireHaForChange(context, call);
-  await ha.confirm();
+  const ha = await shared.confirmedFor(call);
   const { version, cluster, hba } = currentClusterConfig(ha.state());
   const lag = body.maximum_lag_on_failover;
   await changeConfig(ha, {
@@ -199,13 +207,13 @@ function hbaChangeOf(
 type SwitchoverBody = v.InferOutput<typeof SWITCHOVER_BODY>;
 
 /** Patroni's routes that change the primary. */
-export function patroniSwitchoverRoutes(context: NodeContext): Route[] {
+function patroniSwitchoverRoutes(ha: Ha): Route[] {
   const handleWith = (run: typeof handleSwitchover) =>
   (
     { body }: { readonly body: SwitchoverBody },
     call: RouteCall,
   ): Promise<RouteResponse> =>
-    run(context, body, call).catch((error) => {
+    run(ha, body, call).catch((error) => {
       const code = call.end.hasCommitted() ? "not_done" : "precondition_failed";
       throw recodeProblem(error, "conflict", code);
     });
@@ -236,30 +244,29 @@ export function patroniSwitchoverRoutes(context: NodeContext): Route[] {
 }
 
 async function handleSwitchover(
-  context: NodeContext,
+  shared: Ha,
   body: SwitchoverBody,
   call: RouteCall,
 ): Promise<RouteResponse> {
   if (!body.leader) {
     throw new Problem("bad_request", "leader: name the present primary");
   }
-  const ha = requireHaForChange(context, call);
-  await ha.confirm();
+  const ha = await shared.confirmedFor(call);
   const from = currentPrimary(ha.state())?.id;
-  if (from === undefined || nameOfMember(context, from) !== body.leader) {
+  if (from === undefined || shared.node.nameOf(from) !== body.leader) {
     throw new Problem("conflict", "leader name does not match; see /cluster");
   }
-  const target = candidateOf(context, body);
+  const target = candidateOf(shared, body);
   if (typeof body.scheduled_at === "string") {
     const atMs = parseScheduledTime(body.scheduled_at, Date.now());
-    if (nextScheduledJob(context, "switchover", from)) {
+    if (nextScheduledJob(shared.node, "switchover", from)) {
       throw new Problem(
         "conflict",
         "A switchover is scheduled already; DELETE /switchover first",
       );
     }
     await scheduleJob(
-      context,
+      shared,
       call,
       { kind: "switchover", target, from },
       atMs,
@@ -267,7 +274,7 @@ async function handleSwitchover(
     return respondWithText("Switchover scheduled", 202);
   }
   const { primary } = await switchOver(ha, target, from);
-  const name = nameOfMember(context, primary);
+  const name = shared.node.nameOf(primary);
   if (primary !== from) {
     return respondWithText(`Successfully switched over to "${name}"`);
   }
@@ -278,37 +285,37 @@ async function handleSwitchover(
 }
 
 async function handleFailover(
-  context: NodeContext,
+  shared: Ha,
   body: SwitchoverBody,
   call: RouteCall,
 ): Promise<RouteResponse> {
   if (!body.candidate && !body.member) {
     throw new Problem("bad_request", "candidate: name the new primary");
   }
-  if (body.leader) return await handleSwitchover(context, body, call);
+  if (body.leader) return await handleSwitchover(shared, body, call);
   if (typeof body.scheduled_at === "string") {
     throw new Problem(
       "bad_request",
       "scheduled_at: only a switchover can be scheduled",
     );
   }
-  const ha = requireHaForChange(context, call);
-  requireMajority(context);
-  const target = candidateOf(context, body);
+  const ha = shared.forCall(call);
+  requireMajority(ha);
+  const target = candidateOf(shared, body);
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
   return respondWithText(
-    `Successfully failed over to "${nameOfMember(context, primary)}"`,
+    `Successfully failed over to "${shared.node.nameOf(primary)}"`,
   );
 }
 
 function candidateOf(
-  context: NodeContext,
+  ha: Ha,
   { candidate, member }: SwitchoverBody,
 ): number | null {
   const name = candidate || member;
   if (!name) return null;
-  const id = context.machine.cluster().members.keys().find((one) =>
-    nameOfMember(context, one) === name
+  const id = ha.state().members.keys().find((one) =>
+    ha.node.nameOf(one) === name
   );
   if (id !== undefined) return id;
   throw new Problem("conflict", "candidate does not exist; see /cluster");
@@ -330,7 +337,7 @@ const REINITIALIZE_BODY = v.strictObject({
 type RestartBody = v.InferOutput<typeof RESTART_BODY>;
 
 /** Patroni's routes that act on the contacted node's PostgreSQL. */
-export function patroniTaskRoutes(context: NodeContext): Route[] {
+function patroniTaskRoutes(ha: Ha): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -345,8 +352,8 @@ export function patroniTaskRoutes(context: NodeContext): Route[] {
       ),
       handle: ({ body }, call) =>
         body.schedule !== undefined
-          ? scheduleRestart(context, call, body.schedule, body)
-          : restart(context, requireHaForChange(context, call), body).catch(
+          ? scheduleRestart(ha, call, body.schedule, body)
+          : restart(ha.forCall(call), body).catch(
             notDone,
           ),
     }),
@@ -360,8 +367,7 @@ export function patroniTaskRoutes(context: NodeContext): Route[] {
       answers: textAnswers("The file was read, and PostgreSQL will reload", [
         202,
       ]),
-      handle: (_input, call) =>
-        reload(context, requireHaForChange(context, call)).catch(notDone),
+      handle: (_input, call) => reload(ha.forCall(call)).catch(notDone),
     }),
     defineRoute({
       method: "POST",
@@ -371,7 +377,7 @@ export function patroniTaskRoutes(context: NodeContext): Route[] {
       body: jsonBody(REINITIALIZE_BODY),
       answers: textAnswers("The node has the task"),
       handle: ({ body }, call) =>
-        reinitialize(context, requireHaForChange(context, call), body).catch(
+        reinitialize(ha.forCall(call), body).catch(
           notDone,
         ),
     }),
@@ -383,7 +389,7 @@ function notDone(error: unknown): never {
 }
 
 /** A new task would take the place of one that is under way. */
-async function requireIdle(ha: HighAvailability, id: number): Promise<void> {
+async function requireIdle(ha: Ha, id: number): Promise<void> {
   await ha.confirm();
   const task = ha.state().members.get(id)?.order;
   // A reload may be replaced: a restart and a clone read the configuration too.
@@ -395,10 +401,10 @@ async function requireIdle(ha: HighAvailability, id: number): Promise<void> {
 }
 
 async function restart(
-  { id }: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
   body: RestartBody,
 ): Promise<RouteResponse> {
+  const { id } = ha.node;
   await requireIdle(ha, id);
   const isPrimary = currentPrimary(ha.state())?.id === id;
   const report = ha.reports.report(id);
@@ -440,7 +446,7 @@ async function restart(
 }
 
 async function scheduleRestart(
-  context: NodeContext,
+  ha: Ha,
   call: RouteCall,
   time: string,
   body: RestartBody,
@@ -452,17 +458,17 @@ async function scheduleRestart(
       "postgres_version: a scheduled restart can't have this condition",
     );
   }
-  await requireHaForChange(context, call).confirm();
-  if (nextScheduledJob(context, "restart", context.id)) {
+  await ha.confirmedFor(call);
+  if (nextScheduledJob(ha.node, "restart", ha.node.id)) {
     throw new Problem(
       "conflict",
       "A restart is scheduled already; DELETE /restart first",
     );
   }
   const role = body.role === "replica" ? "standby" : "primary";
-  await scheduleJob(context, call, {
+  await scheduleJob(ha, call, {
     kind: "restart",
-    nodes: [context.id],
+    nodes: [ha.node.id],
     role: body.role ? role : null,
     pending: body.restart_pending ?? false,
     inPlace: true,
@@ -499,7 +505,7 @@ function versionNumberOf(text: string): number {
 }
 
 async function waitForRestart(
-  ha: HighAvailability,
+  ha: Ha,
   id: number,
   number: number,
 ): Promise<TaskOutcome> {
@@ -517,12 +523,11 @@ async function waitForRestart(
 }
 
 async function reload(
-  context: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
 ): Promise<RouteResponse> {
-  const { id, kind } = context;
+  const { id, kind } = ha.node;
   await requireIdle(ha, id);
-  await reloadConfigFile(context);
+  await reloadConfigFile(ha.node);
   if (kind === "data") {
     await requestMemberTask(ha, { id, kind: "reload", inPlace: false });
   }
@@ -530,10 +535,10 @@ async function reload(
 }
 
 async function reinitialize(
-  { id }: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
   body: v.InferOutput<typeof REINITIALIZE_BODY>,
 ): Promise<RouteResponse> {
+  const { id } = ha.node;
   if (!body.force) await requireIdle(ha, id);
   const primary = currentPrimary(ha.state())?.id;
   const source = ha.state().members.values().find((one) =>

@@ -1,7 +1,6 @@
-import { type NodeContext, requireHaForChange } from "../context.ts";
+import type { Ha } from "../ha/ha.ts";
 import { cancelScheduledJob } from "../ha/routes.ts";
-import type { JobAction, ScheduledJob } from "../ha/schedule.ts";
-import { nameOfMember } from "../ha/status.ts";
+import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/schedule.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type {
   ResponseSpecs,
@@ -9,6 +8,7 @@ import type {
   RouteResponse,
 } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import type {
   CollectedMetric,
   MetricSample,
@@ -79,11 +79,11 @@ export function parseScheduledTime(text: string, nowMs: number): number {
 
 /** The next scheduled switchover, or restart of only this member. Patroni's clients know no rolling restart. */
 export function nextScheduledJob(
-  { machine }: NodeContext,
+  { machine }: LocalNode,
   kind: JobAction["kind"],
   id: number,
 ): ScheduledJob | undefined {
-  return machine.schedule().filter(({ state, atMs, action }) =>
+  return machine.get(SCHEDULE).filter(({ state, atMs, action }) =>
     state === "waiting" && atMs !== null && action.kind === kind &&
     (action.kind === "switchover" ||
       action.nodes?.length === 1 && action.nodes[0] === id)
@@ -92,27 +92,26 @@ export function nextScheduledJob(
 
 /** The field `scheduled_switchover`, if there is one. */
 export function scheduledSwitchoverOf(
-  context: NodeContext,
+  node: LocalNode,
 ): Pick<JsonOf<typeof PATRONI_CLUSTER_RESPONSE>, "scheduled_switchover"> {
-  const { action, atMs } =
-    nextScheduledJob(context, "switchover", context.id) ?? {};
+  const { action, atMs } = nextScheduledJob(node, "switchover", node.id) ?? {};
   if (action?.kind !== "switchover" || !atMs) return {};
   const { from, target } = action;
   return {
     scheduled_switchover: {
       at: formatPatroniTime(atMs),
-      ...from !== null && { from: nameOfMember(context, from) },
-      ...target !== null && { to: nameOfMember(context, target) },
+      ...from !== null && { from: node.nameOf(from) },
+      ...target !== null && { to: node.nameOf(target) },
     },
   };
 }
 
 /** A member's field `scheduled_restart`, if there is one. */
 export function scheduledRestartOf(
-  context: NodeContext,
+  node: LocalNode,
   id: number,
 ): Pick<JsonOf<typeof PATRONI_NODE_RESPONSE>, "scheduled_restart"> {
-  const { action, atMs } = nextScheduledJob(context, "restart", id) ?? {};
+  const { action, atMs } = nextScheduledJob(node, "restart", id) ?? {};
   if (action?.kind !== "restart" || !atMs) return {};
   return {
     scheduled_restart: {
@@ -124,7 +123,7 @@ export function scheduledRestartOf(
 }
 
 /** Patroni's routes that cancel what was scheduled. */
-export function patroniScheduleRoutes(context: NodeContext): Route[] {
+export function patroniScheduleRoutes(ha: Ha): Route[] {
   return (["switchover", "restart"] as const).map((kind) => ({
     method: "DELETE",
     path: `/${kind}`,
@@ -132,15 +131,15 @@ export function patroniScheduleRoutes(context: NodeContext): Route[] {
     summary: `Patroni: cancel the scheduled ${kind}`,
     answers: textAnswers("The job is cancelled"),
     handle: async (call) => {
-      await requireHaForChange(context, call).confirm();
-      const job = nextScheduledJob(context, kind, context.id);
+      await ha.confirmedFor(call);
+      const job = nextScheduledJob(ha.node, kind, ha.node.id);
       if (!job) {
         throw new Problem(
           "not_found",
           `no ${kind} is scheduled; /v1/schedule lists all jobs`,
         );
       }
-      await cancelScheduledJob(context, call, job.id);
+      await cancelScheduledJob(ha, call, job.id);
       return respondWithText(`scheduled ${kind} deleted`);
     },
   }));

@@ -9,20 +9,23 @@ import {
   type Tags,
 } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
-import { type NodeContext, requireHa, requireMember } from "../context.ts";
 import { isPostgresRunning } from "../ha/agent_reports.ts";
+import type { Ha } from "../ha/ha.ts";
+import { CLUSTER } from "../ha/state.ts";
 import {
   liveReportOf,
-  nameOfMember,
   openPrimaryOf,
   syncRoleOf,
   unixSeconds,
 } from "../ha/status.ts";
+import type { Health } from "../health/health.ts";
 import type { ServerFacts } from "../health/server_facts.ts";
 import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
 import type { Route } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { renderForeignMetrics } from "../platform/observe/metrics.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import {
   formatPatroniTime,
   metricsOfRows,
@@ -59,26 +62,26 @@ const STATES: Readonly<Record<InstanceState, string>> = {
 };
 
 /** Patroni's routes that show a node and its cluster. */
-export function patroniStatusRoutes(context: NodeContext): Route[] {
+export function patroniStatusRoutes({ ha, resources }: Health): Route[] {
   const show = <S extends v.GenericSchema & { readonly description: string }>(
     path: string,
     summary: string,
     schema: S,
-    read: (context: NodeContext) => JsonOf<S> | Promise<JsonOf<S>>,
+    read: (ha: Ha) => JsonOf<S> | Promise<JsonOf<S>>,
   ): Route => ({
     method: "GET",
     path,
-    access: context.openPatroniStatus ? "open" : "read",
+    access: ha.node.config.api.openPatroniStatus ? "open" : "read",
     summary: `Patroni: ${summary}`,
     answers: jsonAnswers(schema),
-    handle: async () => respondWith(schema, await read(context)),
+    handle: async () => respondWith(schema, await read(ha)),
   });
   return [
     show(
       "/patroni",
       "this node",
       PATRONI_NODE_RESPONSE,
-      async () => patroniNodeOf(context, await context.serverFacts()),
+      async () => patroniNodeOf(ha, await resources.serverFacts()),
     ),
     show("/cluster", "the members", PATRONI_CLUSTER_RESPONSE, clusterOf),
     show("/history", "the timelines", PATRONI_HISTORY_RESPONSE, historyOf),
@@ -87,23 +90,23 @@ export function patroniStatusRoutes(context: NodeContext): Route[] {
 
 /** Describes this node. What is not known is left out. */
 function patroniNodeOf(
-  context: NodeContext,
+  ha: Ha,
   facts: ServerFacts | null,
 ): PatroniNodeJson {
-  const { id, name, version, clusterName: scope } = context;
-  const { paused, systemId } = context.machine.cluster();
-  const report = liveReportOf(context, id);
-  const primary = openPrimaryOf(context);
-  const part = standbyRoleOf(context, id);
-  const hasLeader = context.ha() !== null &&
-    context.raft.leadership().leaderId !== 0;
+  const { id, name, version, clusterName: scope } = ha.node;
+  const { paused, systemId } = ha.state();
+  const report = liveReportOf(ha, id);
+  const primary = openPrimaryOf(ha);
+  const part = standbyRoleOf(ha, id);
+  const hasLeader = ha.reports.isStarted &&
+    ha.node.raft.leadership().leaderId !== 0;
   return {
-    ...sharedFieldsOf(context, id),
+    ...sharedFieldsOf(ha, id),
     role: primary === id ? "primary" : otherRoleOf(report),
     ...report && isPostgresRunning(report) &&
       {
         xlog: xlogOf(report, facts),
-        ...facts && serverFieldsOf(context, facts),
+        ...facts && serverFieldsOf(ha.node, facts),
       },
     ...report?.state === "streaming" && { replication_state: "streaming" },
     ...part !== "replica" && { [part]: true },
@@ -120,36 +123,33 @@ function otherRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
   return report.role === "primary" ? "demoted" : "replica";
 }
 
-function standbyRoleOf(context: NodeContext, id: number): Member["role"] {
-  return liveReportOf(context, id)?.state === "streaming"
-    ? STANDBY_ROLES[syncRoleOf(requireHa(context), id)]
+function standbyRoleOf(ha: Ha, id: number): Member["role"] {
+  return liveReportOf(ha, id)?.state === "streaming"
+    ? STANDBY_ROLES[syncRoleOf(ha.joined(), id)]
     : "replica";
 }
 
 function sharedFieldsOf(
-  context: NodeContext,
+  ha: Ha,
   id: number,
 ): Pick<
   Member,
   "state" | "timeline" | "pending_restart" | "scheduled_restart" | "tags"
 > {
-  const report = liveReportOf(context, id);
-  const tags = tagsOf(
-    context,
-    context.machine.cluster().members.get(id)?.tags ?? NO_TAGS,
-  );
+  const report = liveReportOf(ha, id);
+  const tags = tagsOf(ha.node, ha.state().members.get(id)?.tags ?? NO_TAGS);
   return {
     state: report ? STATES[report.state] : "unknown",
     ...report && report.timeline > 0 && { timeline: report.timeline },
     ...report && report.config.pendingRestart.length > 0 &&
       { pending_restart: true },
-    ...scheduledRestartOf(context, id),
+    ...scheduledRestartOf(ha.node, id),
     ...Object.keys(tags).length > 0 && { tags },
   };
 }
 
 function tagsOf(
-  context: NodeContext,
+  node: LocalNode,
   { failoverPriority, cascadeFrom, ...flags }: Tags,
 ): NonNullable<Member["tags"]> {
   return {
@@ -157,7 +157,7 @@ function tagsOf(
     ...failoverPriority !== NO_TAGS.failoverPriority &&
       { failover_priority: failoverPriority },
     ...cascadeFrom !== null &&
-      { replicatefrom: nameOfMember(context, cascadeFrom) },
+      { replicatefrom: node.nameOf(cascadeFrom) },
   };
 }
 
@@ -179,7 +179,7 @@ function xlogOf(
 }
 
 function serverFieldsOf(
-  context: NodeContext,
+  node: LocalNode,
   { startedAtMs, version, senders }: ServerFacts,
 ): Pick<
   PatroniNodeJson,
@@ -187,7 +187,7 @@ function serverFieldsOf(
 > {
   const replication = senders.map(({ replayLagMs: _, ...row }) => {
     const id = copyOfName(row.application_name)?.copy.id;
-    return id ? { ...row, application_name: nameOfMember(context, id) } : row;
+    return id ? { ...row, application_name: node.nameOf(id) } : row;
   });
   return {
     postmaster_start_time: formatPatroniTime(startedAtMs, " "),
@@ -196,32 +196,32 @@ function serverFieldsOf(
   };
 }
 
-function clusterOf(context: NodeContext): Cluster {
-  requireMember(context);
-  const { members, paused } = context.machine.cluster();
+function clusterOf(ha: Ha): Cluster {
+  ha.node.requireMember();
+  const { members, paused } = ha.state();
   return {
-    members: [...members.values()].map((one) => memberOf(context, one))
+    members: [...members.values()].map((one) => memberOf(ha, one))
       .toSorted((a, b) => a.name < b.name ? -1 : 1),
     ...paused && { pause: true },
-    ...scheduledSwitchoverOf(context),
-    scope: context.clusterName,
+    ...scheduledSwitchoverOf(ha.node),
+    scope: ha.node.clusterName,
   };
 }
 
 function memberOf(
-  context: NodeContext,
+  ha: Ha,
   { id, host, port }: DataMember,
 ): Member {
-  const primary = openPrimaryOf(context);
-  const report = liveReportOf(context, id);
-  const api = context.machine.members().get(id)?.api;
-  const endLsn = liveReportOf(context, primary ?? 0)?.primary?.flushLsn;
+  const primary = openPrimaryOf(ha);
+  const report = liveReportOf(ha, id);
+  const api = ha.node.state(MEMBER_TABLE).get(id)?.api;
+  const endLsn = liveReportOf(ha, primary ?? 0)?.primary?.flushLsn;
   return {
-    name: nameOfMember(context, id),
-    role: id === primary ? "leader" : standbyRoleOf(context, id),
-    ...sharedFieldsOf(context, id),
+    name: ha.node.nameOf(id),
+    role: id === primary ? "leader" : standbyRoleOf(ha, id),
+    ...sharedFieldsOf(ha, id),
     ...report?.state === "streaming" && { state: "streaming" },
-    ...api && { api_url: `${context.schemes.api}://${api}/patroni` },
+    ...api && { api_url: `${ha.node.schemes.api}://${api}/patroni` },
     host,
     port,
     ...id !== primary && positionsOf(report, endLsn),
@@ -247,10 +247,10 @@ function positionsOf(
 }
 
 function historyOf(
-  context: NodeContext,
+  ha: Ha,
 ): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
-  requireMember(context);
-  const state = context.machine.cluster();
+  ha.node.requireMember();
+  const state = ha.state();
   return state.history.flatMap(({ epoch, reason, promotedAtMs, to }) => {
     const grant = grantOf(state, epoch);
     const ended = grant && grantOf(state, grant.parent);
@@ -261,7 +261,7 @@ function historyOf(
       grant.startLsn,
       reason,
       formatPatroniTime(promotedAtMs),
-      nameOfMember(context, to),
+      ha.node.nameOf(to),
     ]];
   });
 }
@@ -379,15 +379,15 @@ const COUNTERS = metricsOfRows<Source>("patroni", "counter", [
 
 /** Creates the function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
 export function createPatroniMetrics(
-  context: NodeContext,
+  ha: Ha,
 ): (facts: ServerFacts | null) => string {
   let lastSeen = 0;
   return (facts) => {
-    const { id, kind, machine, name, clusterName } = context;
+    const { id, kind, machine, name, clusterName } = ha.node;
     if (kind === "witness") return "";
-    const node = patroniNodeOf(context, facts);
+    const node = patroniNodeOf(ha, facts);
     lastSeen = node.dcs_last_seen ?? lastSeen;
-    const allTags = machine.cluster().members.get(id)?.tags;
+    const allTags = machine.get(CLUSTER).members.get(id)?.tags;
     return renderForeignMetrics<Source>(
       { ...node, dcs_last_seen: lastSeen, facts, allTags },
       [...GAUGES, ...COUNTERS],

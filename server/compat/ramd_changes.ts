@@ -2,12 +2,6 @@ import * as v from "valibot";
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import { assessPrimary } from "../../pg/policy/mod.ts";
-import {
-  type NodeContext,
-  raftStatus,
-  requireHaForChange,
-  requireMember,
-} from "../context.ts";
 import { setSynchronousMode } from "../ha/cluster_config.ts";
 import { setMaintenance } from "../ha/member_tasks.ts";
 import {
@@ -16,8 +10,9 @@ import {
   switchOver,
 } from "../ha/operator_requests.ts";
 import { requireMajority } from "../ha/routes.ts";
+import { CLUSTER } from "../ha/state.ts";
 import { unixSeconds } from "../ha/status.ts";
-import { identityOfNewcomer, removeMember } from "../members/routes.ts";
+import type { Members } from "../members/members.ts";
 import {
   EMPTY_BODY,
   jsonBody,
@@ -26,6 +21,7 @@ import {
 import { Problem } from "../platform/http/problem.ts";
 import type { Route, RouteCall } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
 import {
   defineRamdRoute,
@@ -54,15 +50,15 @@ const ADD_BODY = v.strictObject({
 });
 
 /** ramd's routes that change something. */
-export function ramdChangeRoutes(context: NodeContext): Route[] {
+export function ramdChangeRoutes(members: Members): Route[] {
   return [
-    ...primaryRoutes(context),
-    ...settingRoutes(context),
-    ...memberRoutes(context),
+    ...primaryRoutes(members),
+    ...settingRoutes(members),
+    ...memberRoutes(members),
   ];
 }
 
-function primaryRoutes(context: NodeContext): Route[] {
+function primaryRoutes(members: Members): Route[] {
   return [
     defineRamdRoute({
       path: "promote/:id",
@@ -71,9 +67,9 @@ function primaryRoutes(context: NodeContext): Route[] {
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
       run: async ({ id }, call) => {
-        requireRamdNode(context, id);
+        requireRamdNode(members.ha, id);
         return switched(
-          await switchOver(requireHaForChange(context, call), id),
+          await switchOver(members.ha.forCall(call), id),
         );
       },
     }),
@@ -84,8 +80,8 @@ function primaryRoutes(context: NodeContext): Route[] {
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
       run: async ({ id }, call) => {
-        requireRamdNode(context, id);
-        const ha = requireHaForChange(context, call);
+        requireRamdNode(members.ha, id);
+        const ha = members.ha.forCall(call);
         const result = await switchOver(ha, null, id);
         if (result.primary !== id) return switched(result);
         throw new Problem(
@@ -103,12 +99,12 @@ function primaryRoutes(context: NodeContext): Route[] {
       ),
       response: RAMD_FAILOVER_RESPONSE,
       run: ({ body }, call) =>
-        failOverIfNeeded(context, body.target_node ?? null, call),
+        failOverIfNeeded(members, body.target_node ?? null, call),
     }),
   ];
 }
 
-function settingRoutes(context: NodeContext): Route[] {
+function settingRoutes(members: Members): Route[] {
   return [
     defineRamdRoute({
       path: "maintenance/:id",
@@ -118,11 +114,11 @@ function settingRoutes(context: NodeContext): Route[] {
       response: RAMD_MAINTENANCE_RESPONSE,
       run: async ({ id, body }, call) => {
         await setMaintenance(
-          requireHaForChange(context, call),
+          members.ha.forCall(call),
           id,
           body.enabled,
         );
-        return ramdMaintenanceOf(context, id);
+        return ramdMaintenanceOf(members.ha, id);
       },
     }),
     defineRamdRoute({
@@ -131,7 +127,7 @@ function settingRoutes(context: NodeContext): Route[] {
       summary: "turn synchronous replication on or off",
       body: jsonBody(SYNC_BODY),
       response: RAMD_SYNC_RESPONSE,
-      run: ({ body }, call) => setSync(context, body, call),
+      run: ({ body }, call) => setSync(members, body, call),
     }),
     defineRamdRoute({
       path: "config/reload",
@@ -139,12 +135,12 @@ function settingRoutes(context: NodeContext): Route[] {
       summary: "read this node's file again",
       body: EMPTY_BODY,
       response: RAMD_RELOAD_RESPONSE,
-      run: () => reload(context),
+      run: () => reload(members.node),
     }),
   ];
 }
 
-function memberRoutes(context: NodeContext): Route[] {
+function memberRoutes(members: Members): Route[] {
   return [
     defineRamdRoute({
       path: "cluster/add-node",
@@ -152,7 +148,7 @@ function memberRoutes(context: NodeContext): Route[] {
       summary: "add a running node by the address of its peer port",
       body: jsonBody(ADD_BODY),
       response: RAMD_MEMBERSHIP_RESPONSE,
-      run: ({ body }, call) => add(context, body, call),
+      run: ({ body }, call) => add(members, body, call),
     }),
     defineRamdRoute({
       path: "cluster/remove-node",
@@ -161,13 +157,9 @@ function memberRoutes(context: NodeContext): Route[] {
       body: jsonBody(v.strictObject({ node_id: MEMBER_ID_FIELD })),
       response: RAMD_MEMBERSHIP_RESPONSE,
       run: async ({ body: { node_id: id } }, { end }) => {
-        requireMember(context);
-        const { name } = requireRamdNode(context, id);
-        await removeMember(context, id, {
-          force: false,
-          keepsSecret: false,
-          end,
-        });
+        members.node.requireMember();
+        const { name } = requireRamdNode(members.ha, id);
+        await members.remove(id, end);
         return { success: true, message: `${name} was removed`, node_id: id };
       },
     }),
@@ -186,7 +178,7 @@ function memberRoutes(context: NodeContext): Route[] {
       handle: () => {
         throw new Problem(
           "conflict",
-          context.machine.cluster().systemId === null
+          members.node.state(CLUSTER).systemId === null
             ? "The cluster creates its database by itself; /v1/explain says what it waits for"
             : "The cluster has a database already; nothing was changed",
         );
@@ -207,17 +199,17 @@ function switched(
 }
 
 async function failOverIfNeeded(
-  context: NodeContext,
+  members: Members,
   target: number | null,
   call: RouteCall,
 ): Promise<JsonOf<typeof RAMD_FAILOVER_RESPONSE>> {
-  const ha = requireHaForChange(context, call);
-  requireMajority(context);
+  const ha = members.ha.forCall(call);
+  requireMajority(ha);
   await ha.confirm();
   const current = currentPrimary(ha.state())?.id;
   if (
     current !== undefined && (target ?? current) === current &&
-    assessPrimary(ha.state(), ha.policyLoop.evaluate().input).kind !== "lost"
+    assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost"
   ) {
     return {
       status: "no_action",
@@ -234,12 +226,11 @@ async function failOverIfNeeded(
 }
 
 async function setSync(
-  context: NodeContext,
+  members: Members,
   { mode, num_sync_standbys: count }: v.InferOutput<typeof SYNC_BODY>,
   call: RouteCall,
 ): Promise<JsonOf<typeof RAMD_SYNC_RESPONSE>> {
-  const ha = requireHaForChange(context, call);
-  await ha.confirm();
+  const ha = await members.ha.confirmedFor(call);
   const state = ha.state();
   const isOff = mode === "off" || mode === "local";
   const on = state.mode === "off" ? "quorum" : state.mode;
@@ -254,13 +245,13 @@ async function setSync(
     author: call.identity.caller,
     comment: "",
   });
-  return ramdSyncOf(context);
+  return ramdSyncOf(members.ha);
 }
 
 async function reload(
-  context: NodeContext,
+  node: LocalNode,
 ): Promise<JsonOf<typeof RAMD_RELOAD_RESPONSE>> {
-  const { changed, applied } = await reloadConfigFile(context);
+  const { changed, applied } = await reloadConfigFile(node);
   const status = applied.length < changed.length ? "partial" : "success";
   return {
     status: changed.length === 0 ? "no_changes" : status,
@@ -271,7 +262,7 @@ async function reload(
 }
 
 async function add(
-  context: NodeContext,
+  members: Members,
   { node_id: id, address: host, port }: v.InferOutput<typeof ADD_BODY>,
   { end }: RouteCall,
 ): Promise<JsonOf<typeof RAMD_MEMBERSHIP_RESPONSE>> {
@@ -282,8 +273,8 @@ async function add(
       "address, port: expected a host and a port",
     );
   }
-  requireMember(context);
-  const same = raftStatus(context).members.find((one) =>
+  members.node.requireMember();
+  const same = members.node.status().members.find((one) =>
     one.id === id || one.address === address
   );
   if (same) {
@@ -292,16 +283,6 @@ async function add(
       `Node ${same.id} at ${same.address} is a member already`,
     );
   }
-  const identity = {
-    id,
-    address,
-    ...await identityOfNewcomer(context, id, address),
-  };
-  await context.order({
-    kind: "add",
-    ...identity,
-    role: "voter",
-    expectedIndex: null,
-  }, end);
+  await members.add({ id, address }, end);
   return { success: true, message: `Node ${id} was added`, node_id: id };
 }

@@ -6,15 +6,12 @@ import {
   newestRule,
   requiredStandbyCount,
 } from "../../pg/cluster/mod.ts";
-import { type NodeContext, raftStatus, requireHa } from "../context.ts";
-import {
-  clusterToJson,
-  liveReportOf,
-  openPrimaryOf,
-  unixSeconds,
-} from "../ha/status.ts";
+import type { Ha } from "../ha/ha.ts";
+import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status.ts";
+import type { Health } from "../health/health.ts";
 import { unhealthyReason } from "../health/routes.ts";
 import type { ServerFacts } from "../health/server_facts.ts";
+import { clusterToJson } from "../health/status.ts";
 import {
   defineRoute,
   jsonAnswers,
@@ -32,11 +29,13 @@ import {
   MAX_AUDIT_ENTRIES,
 } from "../platform/observe/audit.ts";
 import {
+  type MetricRegistry,
   type MetricSample,
   renderForeignMetrics,
   type SeriesSample,
 } from "../platform/observe/metrics.ts";
 import { type MetricRow, metricsOfRows } from "./patroni_format.ts";
+import { createPatroniMetrics } from "./patroni_status.ts";
 import {
   RAMD_AUDIT_RESPONSE,
   RAMD_CLUSTER_HEALTH_RESPONSE,
@@ -58,14 +57,14 @@ type RamdNodeJson = JsonOf<typeof RAMD_NODE_RESPONSE>["data"];
 type RamdClusterJson = JsonOf<typeof RAMD_CLUSTER_RESPONSE>;
 
 /** ramd's routes that change nothing. */
-export function ramdStatusRoutes(context: NodeContext): Route[] {
+export function ramdStatusRoutes(ha: Ha): Route[] {
   return [
     defineRamdRoute({
       path: "cluster/status",
       access: "read",
       summary: "the cluster",
       response: RAMD_CLUSTER_RESPONSE,
-      run: () => ramdClusterOf(context),
+      run: () => ramdClusterOf(ha),
     }),
     defineRamdRoute({
       path: "cluster/health",
@@ -73,7 +72,7 @@ export function ramdStatusRoutes(context: NodeContext): Route[] {
       summary: "the cluster's health",
       response: RAMD_CLUSTER_HEALTH_RESPONSE,
       run: () => {
-        const cluster = ramdClusterOf(context);
+        const cluster = ramdClusterOf(ha);
         return success({
           cluster_status: cluster.status,
           healthy_nodes: cluster.healthy_nodes,
@@ -88,7 +87,7 @@ export function ramdStatusRoutes(context: NodeContext): Route[] {
       summary: "the members",
       response: RAMD_NODES_RESPONSE,
       run: () => {
-        const nodes = ramdNodesOf(context);
+        const nodes = ramdNodesOf(ha);
         return success({ nodes, total_count: nodes.length });
       },
     }),
@@ -97,27 +96,27 @@ export function ramdStatusRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "one member",
       response: RAMD_NODE_RESPONSE,
-      run: ({ id }) => success(requireRamdNode(context, id)),
+      run: ({ id }) => success(requireRamdNode(ha, id)),
     }),
     defineRamdRoute({
       path: "maintenance/:id",
       access: "read",
       summary: "whether a member is in maintenance",
       response: RAMD_MAINTENANCE_RESPONSE,
-      run: ({ id }) => ramdMaintenanceOf(context, id),
+      run: ({ id }) => ramdMaintenanceOf(ha, id),
     }),
     defineRamdRoute({
       path: "replication/sync",
       access: "read",
       summary: "synchronous replication",
       response: RAMD_SYNC_RESPONSE,
-      run: () => ramdSyncOf(context),
+      run: () => ramdSyncOf(ha),
     }),
-    ...localRoutes(context),
+    ...localRoutes(ha),
   ];
 }
 
-function localRoutes(context: NodeContext): Route[] {
+function localRoutes(ha: Ha): Route[] {
   return [
     {
       method: "GET",
@@ -126,7 +125,7 @@ function localRoutes(context: NodeContext): Route[] {
       summary: "ramd: whether this node is healthy",
       answers: jsonAnswers(RAMD_HEALTH_RESPONSE, [200, 503]),
       handle: () => {
-        const error = unhealthyReason(context);
+        const error = unhealthyReason(ha);
         return error === null
           ? respondWith(RAMD_HEALTH_RESPONSE, { status: "healthy" })
           : respondWith(
@@ -142,12 +141,12 @@ function localRoutes(context: NodeContext): Route[] {
       summary: "how this node's API is protected",
       response: RAMD_SECURITY_RESPONSE,
       run: () => {
-        const { trustsLoopback, isAudited, connections } = context.protection();
+        const { api, log } = ha.node.config;
         return {
-          auth_enabled: !trustsLoopback,
-          ssl_enabled: context.schemes.api === "https",
-          audit_enabled: isAudited,
-          active_connections: connections,
+          auth_enabled: !api.trustLoopback,
+          ssl_enabled: ha.node.schemes.api === "https",
+          audit_enabled: log.audit !== "off",
+          active_connections: ha.node.apiStats()?.connections ?? 0,
         };
       },
     }),
@@ -167,7 +166,7 @@ function localRoutes(context: NodeContext): Route[] {
       handle: ({ query: { limit } }) =>
         respondWith(
           RAMD_AUDIT_RESPONSE,
-          context.auditEntries().slice(-limit).reverse().map(auditEntryToJson),
+          ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson),
         ),
     }),
   ];
@@ -193,9 +192,9 @@ function auditEntryToJson(
 }
 
 /** Describes all members. */
-function ramdNodesOf(context: NodeContext): RamdNodeJson[] {
-  const primary = openPrimaryOf(context);
-  return clusterToJson(context).members.map((member) => {
+function ramdNodesOf(ha: Ha): RamdNodeJson[] {
+  const primary = openPrimaryOf(ha);
+  return clusterToJson(ha).members.map((member) => {
     const { id, name, kind, state } = member;
     const role = kind === "witness"
       ? kind
@@ -204,7 +203,7 @@ function ramdNodesOf(context: NodeContext): RamdNodeJson[] {
       : "standby";
     const isHealthy =
       state === (role === "standby" ? "streaming" : "running") &&
-      liveReportOf(context, id)?.loginsRefused === undefined;
+      liveReportOf(ha, id)?.loginsRefused === undefined;
     const isDown = state === "stopped" || state === "failed";
     return {
       node_id: id,
@@ -221,25 +220,25 @@ function ramdNodesOf(context: NodeContext): RamdNodeJson[] {
 
 /** Describes a member, or throws. */
 export function requireRamdNode(
-  context: NodeContext,
+  ha: Ha,
   id: number,
 ): RamdNodeJson {
-  const node = ramdNodesOf(context).find((one) => one.node_id === id);
+  const node = ramdNodesOf(ha).find((one) => one.node_id === id);
   if (node) return node;
   throw new Problem("not_found", "Node not found");
 }
 
 /** Describes the cluster. */
-function ramdClusterOf(context: NodeContext): RamdClusterJson {
-  const { leaderId } = raftStatus(context);
-  const nodes = ramdNodesOf(context);
+function ramdClusterOf(ha: Ha): RamdClusterJson {
+  const { leaderId } = ha.node.status();
+  const nodes = ramdNodesOf(ha);
   const healthy = nodes.filter((one) => one.is_healthy).length;
-  const primary = openPrimaryOf(context);
-  const { kind } = context.machine.cluster().phase;
+  const primary = openPrimaryOf(ha);
+  const { kind } = ha.state().phase;
   const isChanging = kind === "sealing" || kind === "granted";
   const isLost = kind === "open" && primary === null;
   return {
-    cluster_name: context.clusterName,
+    cluster_name: ha.node.clusterName,
     status: primary !== null && healthy === nodes.length
       ? "operational"
       : "degraded",
@@ -247,7 +246,7 @@ function ramdClusterOf(context: NodeContext): RamdClusterJson {
     node_count: nodes.length,
     healthy_nodes: healthy,
     has_quorum: leaderId !== 0,
-    is_leader: leaderId === context.id,
+    is_leader: leaderId === ha.node.id,
     data_source: "pgraft",
     timestamp: unixSeconds(),
     failover_state: isChanging ? "promoting" : isLost ? "detecting" : "normal",
@@ -256,11 +255,11 @@ function ramdClusterOf(context: NodeContext): RamdClusterJson {
 
 /** Says whether a member is in maintenance. */
 export function ramdMaintenanceOf(
-  context: NodeContext,
+  ha: Ha,
   id: number,
 ): JsonOf<typeof RAMD_MAINTENANCE_RESPONSE> {
-  const { name } = requireRamdNode(context, id);
-  const isOn = context.machine.cluster().members.get(id)?.maintenance ?? false;
+  const { name } = requireRamdNode(ha, id);
+  const isOn = ha.state().members.get(id)?.maintenance ?? false;
   return success({
     maintenance_mode: isOn,
     message: `${name} is ${isOn ? "in" : "not in"} maintenance`,
@@ -269,15 +268,14 @@ export function ramdMaintenanceOf(
 
 /** Describes synchronous replication. */
 export function ramdSyncOf(
-  context: NodeContext,
+  ha: Ha,
 ): JsonOf<typeof RAMD_SYNC_RESPONSE> {
-  const state = requireHa(context).state();
+  const state = ha.joined().state();
   const rule = newestRule(state);
   const standbys = rule?.required ? rule.standbys : [];
   const streaming =
-    standbys.filter(({ id }) =>
-      liveReportOf(context, id)?.state === "streaming"
-    ).length;
+    standbys.filter(({ id }) => liveReportOf(ha, id)?.state === "streaming")
+      .length;
   const required = requiredStandbyCount(state);
   return success({
     mode: state.mode === "off" ? "off" : "on",
@@ -296,7 +294,7 @@ interface Changes {
 }
 
 interface Source {
-  readonly context: NodeContext;
+  readonly ha: Ha;
   readonly cluster: RamdClusterJson;
   readonly nodes: readonly RamdNodeJson[];
   readonly facts: ServerFacts | null;
@@ -334,8 +332,8 @@ const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
     (s) =>
       ofNode(
         s,
-        s.context.id,
-        liveReportOf(s.context, s.context.id)?.position?.lsn,
+        s.ha.node.id,
+        liveReportOf(s.ha, s.ha.node.id)?.position?.lsn,
       ),
   ],
   [
@@ -369,12 +367,12 @@ const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
   [
     "postgresql_connected",
     "Whether PostgreSQL serves and answers",
-    (s) => s.context.kind === "witness" ? null : s.facts !== null,
+    (s) => s.ha.node.kind === "witness" ? null : s.facts !== null,
   ],
   [
     "raft_leader",
     "The Raft leader; -1 for none",
-    (s) => s.context.raft.leadership().leaderId || -1,
+    (s) => s.ha.node.raft.leadership().leaderId || -1,
   ],
   [
     "raft_healthy",
@@ -405,12 +403,12 @@ const COUNTERS = metricsOfRows<Source>("ramd", "counter", [
   [
     "health_checks_total",
     "Reports of all agents on their PostgreSQL",
-    (s) => s.context.ha()?.reports.counts().all,
+    (s) => s.ha.reports.counts.all,
   ],
   [
     "health_checks_failed",
     "Reports of a PostgreSQL that did not run",
-    (s) => s.context.ha()?.reports.counts().down,
+    (s) => s.ha.reports.counts.down,
   ],
   ["promotions_total", "Changes of primary", (s) => s.changes.all],
   ["demotions_total", "Planned changes of primary", (s) => s.changes.planned],
@@ -453,8 +451,8 @@ function meanSeconds({ samples }: Source): number {
   return seconds / Math.max(1, sumOf(samples, REQUESTS));
 }
 
-function uptimeSeconds({ context }: Source): number {
-  return (context.nowMs() - context.startedAtMs) / 1000;
+function uptimeSeconds({ ha }: Source): number {
+  return ha.node.uptimeMs / 1000;
 }
 
 function ofNode(
@@ -468,7 +466,7 @@ function ofNode(
 }
 
 function ownHealth(source: Source): MetricSample[] {
-  const { nodes, context: { id } } = source;
+  const { nodes, ha: { node: { id } } } = source;
   const isHealthy = nodes.some((one) => one.node_id === id && one.is_healthy);
   return ofNode(source, id, Number(isHealthy));
 }
@@ -497,21 +495,21 @@ function countChanges(
 
 /** Creates the function that renders ramd's metrics. A node has none until it has joined. */
 export function createRamdMetrics(
-  context: NodeContext,
+  ha: Ha,
 ): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
   const changes: Changes = { epoch: 0, all: 0, planned: 0 };
-  let last = { atMs: context.startedAtMs, cpuMs: 0 };
+  let last = { atMs: ha.node.startedAtMs, cpuMs: 0 };
   return (facts, samples) => {
-    if (context.ha() === null) return "";
-    countChanges(changes, context.machine.cluster().history);
-    const atMs = context.nowMs();
+    if (!ha.reports.isStarted) return "";
+    countChanges(changes, ha.state().history);
+    const atMs = ha.node.clock.nowMs();
     const cpuMs = sumOf(samples, "process_cpu_seconds_total") * 1000;
     const cpuPercent = 100 * (cpuMs - last.cpuMs) / (atMs - last.atMs);
     last = { atMs, cpuMs };
     return renderForeignMetrics<Source>({
-      context,
-      cluster: ramdClusterOf(context),
-      nodes: ramdNodesOf(context),
+      ha,
+      cluster: ramdClusterOf(ha),
+      nodes: ramdNodesOf(ha),
       facts,
       samples,
       changes,
@@ -553,4 +551,20 @@ export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
     handle: async ({ params: { id = 0 }, body }, call) =>
       respondWith<S>(response, await run({ id, body }, call)),
   });
+}
+
+/** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
+export function createMetricAliases(
+  { ha, resources }: Health,
+): () => Promise<(registry: MetricRegistry) => string> {
+  const aliases = ha.node.config.api.metricsAliases;
+  const has = (name: typeof aliases): boolean =>
+    aliases === name || aliases === "all";
+  const [patroni, ramd] = [createPatroniMetrics(ha), createRamdMetrics(ha)];
+  return async () => {
+    const facts = aliases === "none" ? null : await resources.serverFacts();
+    return (registry) =>
+      (has("patroni") ? patroni(facts) : "") +
+      (has("ramd") ? ramd(facts, registry.samples()) : "");
+  };
 }

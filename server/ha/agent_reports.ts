@@ -1,10 +1,10 @@
-import type { Clock } from "../../base/mod.ts";
 import type {
   AgentReport,
   Observation,
   Observations,
 } from "../../pg/policy/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
@@ -15,22 +15,6 @@ interface AgentRecord {
   goneSinceMs: number | null;
 }
 
-/** The latest reports of all agents. Every node keeps them, so that a new leader can decide at once. */
-export interface AgentReports {
-  /** Records a member's report. */
-  record(report: AgentReport): void;
-  /** Records that a member's process is up or gone. */
-  presence(id: NodeId, present: boolean): void;
-  /** The current observations of all agents. */
-  observations(): Observations;
-  /** Whether a member's agent is gone or silent. */
-  isLost(id: NodeId): boolean;
-  /** The newest report of a member; null when there is none. */
-  report(id: NodeId): AgentReport | null;
-  /** How many reports came from all agents, and how many of them were of a PostgreSQL that did not run. */
-  counts(): { readonly all: number; readonly down: number };
-}
-
 /** Whether a report is of a PostgreSQL that runs as a primary or a standby. */
 export function isPostgresRunning(
   report: Pick<AgentReport, "state"> | null,
@@ -38,76 +22,98 @@ export function isPostgresRunning(
   return report?.state === "running" || report?.state === "streaming";
 }
 
-/** Options of {@linkcode createAgentReports}. */
-interface AgentReportsOptions {
-  readonly clock: Clock;
-  electionTimeoutMs(): number;
-  /** Called after every new report or presence change. */
-  readonly onUpdate: () => void;
-}
+/** The latest reports of all agents. Every node keeps them, so that a new leader can decide at once. */
+export class AgentReports {
+  /** How many reports came, and how many of them were of a PostgreSQL that did not run. */
+  readonly counts = { all: 0, down: 0 };
+  /** Called after each report, and when a process is found up or gone. */
+  readonly listeners: (() => void)[] = [];
+  readonly #node: Pick<LocalNode, "clock" | "electionTimeoutMs">;
+  readonly #agents = new Map<NodeId, AgentRecord>();
+  #startedAtMs: number | null = null;
 
-/** Creates an empty store of agent reports. */
-export function createAgentReports(
-  { clock, electionTimeoutMs, onUpdate }: AgentReportsOptions,
-): AgentReports {
-  const agents = new Map<NodeId, AgentRecord>();
-  const counts = { all: 0, down: 0 };
-  const startedAtMs = clock.nowMs();
-  const agentOf = (id: NodeId): AgentRecord => {
-    const known = agents.get(id);
-    if (known) return known;
-    const made = {
-      report: null,
-      heardAtMs: startedAtMs,
-      presentAtMs: startedAtMs,
-      goneSinceMs: null,
-    };
-    agents.set(id, made);
-    return made;
-  };
-  const observe = (agent: AgentRecord): Observation => {
-    const { heardAtMs, report } = agent;
+  constructor(node: Pick<LocalNode, "clock" | "electionTimeoutMs">) {
+    this.#node = node;
+  }
+
+  /** Whether the node runs as a member. Until then it takes no reports. */
+  get isStarted(): boolean {
+    return this.#startedAtMs !== null;
+  }
+
+  /** An agent that is never heard counts as silent from now on. */
+  start(): void {
+    this.#agents.clear();
+    this.#startedAtMs = this.#node.clock.nowMs();
+  }
+
+  record(report: AgentReport): void {
+    const agent = this.#agentOf(report.id);
+    if (!this.isStarted || isOlder(report, agent.report)) return;
+    this.counts.all += 1;
+    if (!isPostgresRunning(report)) this.counts.down += 1;
+    agent.report = report;
+    agent.heardAtMs = this.#node.clock.nowMs();
+    agent.goneSinceMs = null;
+    for (const listener of this.listeners) listener();
+  }
+
+  /** Records that a member's process is up or gone. */
+  presence(id: NodeId, isPresent: boolean): void {
+    if (!this.isStarted) return;
+    const agent = this.#agentOf(id);
+    // Only a report proves that the agent is back: its process may still be starting.
+    if (isPresent) agent.presentAtMs = this.#node.clock.nowMs();
+    else agent.goneSinceMs ??= this.#node.clock.nowMs();
+    for (const listener of this.listeners) listener();
+  }
+
+  observations(): Observations {
+    return new Map(
+      [...this.#agents].map(([id, agent]) => [id, this.#observe(agent)]),
+    );
+  }
+
+  /** Whether a member's agent is gone or silent. */
+  isLost(id: NodeId): boolean {
+    return this.#observe(this.#agentOf(id)).agent !== "alive";
+  }
+
+  /** A member's newest report, however old. */
+  report(id: NodeId): AgentReport | null {
+    return this.#agents.get(id)?.report ?? null;
+  }
+
+  #agentOf(id: NodeId): AgentRecord {
+    const atMs = this.#startedAtMs ?? this.#node.clock.nowMs();
+    const agent = this.#agents.get(id) ??
+      { report: null, heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+    if (this.isStarted) this.#agents.set(id, agent);
+    return agent;
+  }
+
+  #observe(
+    { heardAtMs, presentAtMs, goneSinceMs, report }: AgentRecord,
+  ): Observation {
+    const { clock, electionTimeoutMs } = this.#node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
-    const graceMs = Math.min(report?.lateMs ?? 0, electionTimeoutMs());
-    const silentMs = Math.max(0, reportMs - graceMs);
+    const silentMs = Math.max(
+      0,
+      reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs),
+    );
     return {
-      agent: agent.goneSinceMs !== null
+      agent: goneSinceMs !== null
         ? "gone"
-        : silentMs >= electionTimeoutMs()
+        : silentMs >= electionTimeoutMs
         ? "silent"
         : "alive",
       silentMs,
-      absentMs: clock.nowMs() -
-        Math.max(agent.heardAtMs, agent.presentAtMs),
+      absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       reportMs,
     };
-  };
-  return {
-    record(report): void {
-      const agent = agentOf(report.id);
-      if (isOlder(report, agent.report)) return;
-      counts.all += 1;
-      if (!isPostgresRunning(report)) counts.down += 1;
-      agent.report = report;
-      agent.heardAtMs = clock.nowMs();
-      agent.goneSinceMs = null;
-      onUpdate();
-    },
-    presence(id, present): void {
-      const agent = agentOf(id);
-      // Only a report proves that the agent is back: its process may still be starting.
-      if (present) agent.presentAtMs = clock.nowMs();
-      else agent.goneSinceMs ??= clock.nowMs();
-      onUpdate();
-    },
-    observations: () =>
-      new Map([...agents].map(([id, one]) => [id, observe(one)])),
-    counts: () => counts,
-    isLost: (id) => observe(agentOf(id)).agent !== "alive",
-    report: (id) => agents.get(id)?.report ?? null,
-  };
+  }
 }
 
 /** Sequence numbers are comparable only within one boot of the agent (R10). */

@@ -4,7 +4,7 @@ import {
   type ManualClock,
   manualClock,
 } from "../../tests/kits/raft/http/clock_kit.ts";
-import { type AgentReports, createAgentReports } from "./agent_reports.ts";
+import { AgentReports } from "./agent_reports.ts";
 
 /** What an agent tells that has nothing to tell. */
 function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
@@ -41,13 +41,9 @@ function watching(): {
 } {
   const clock = manualClock();
   let news = 0;
-  const reports = createAgentReports({
-    clock,
-    electionTimeoutMs: () => 1000,
-    onUpdate: () => {
-      news += 1;
-    },
-  });
+  const reports = new AgentReports({ clock, electionTimeoutMs: 1000 });
+  reports.listeners.push(() => news += 1);
+  reports.start();
   return { clock, watch: reports, news: () => news };
 }
 
@@ -115,4 +111,14 @@ Deno.test("a member that was never heard is silent from an election timeout on",
   clock.pass(1000);
   assert(reports.isLost(9));
   assertEquals(reports.report(9), null);
+});
+
+Deno.test("an agent's silence counts from when this node became a member", () => {
+  const clock = manualClock();
+  const reports = new AgentReports({ clock, electionTimeoutMs: 1000 });
+  reports.isLost(2);
+  reports.record(report(3));
+  clock.pass(5000);
+  reports.start();
+  assertEquals([reports.isLost(2), reports.report(3)], [false, null]);
 });

@@ -18,7 +18,7 @@ import {
 } from "../platform/config/settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import { refuseSyncRaces } from "./local_postgres.ts";
 import { proposeRequest } from "./operator_requests.ts";
 
@@ -106,7 +106,7 @@ interface CheckedConfigChange {
  * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
  */
 export async function checkConfigChange(
-  ha: HighAvailability,
+  ha: Ha,
   request: ConfigChange,
 ): Promise<CheckedConfigChange> {
   await ha.confirm();
@@ -144,7 +144,7 @@ export async function checkConfigChange(
  * @throws {Problem} As {@linkcode checkConfigChange} does.
  */
 export async function changeConfig(
-  ha: HighAvailability,
+  ha: Ha,
   request: ConfigChange,
 ): Promise<ConfigVersion> {
   const { current, next, changes } = await checkConfigChange(ha, request);
@@ -163,7 +163,7 @@ export async function changeConfig(
 
 /** Sets the synchronous mode. The policy then adjusts the sync rule. */
 export async function setSynchronousMode(
-  ha: HighAvailability,
+  ha: Ha,
   mode: SyncMode,
   by: { readonly author: string; readonly comment: string },
 ): Promise<void> {
@@ -233,7 +233,7 @@ function faultOf(name: string, value: string | null): string | null {
 
 /** Lets PostgreSQL validate the parameters before anything is changed. */
 async function validateParameters(
-  ha: HighAvailability,
+  ha: Ha,
   current: ConfigVersion,
   { parameters, hba }: Pick<ConfigVersion, "parameters" | "hba">,
 ): Promise<void> {
@@ -241,7 +241,7 @@ async function validateParameters(
     diffParameters(current.parameters, parameters).length > 0;
   const hasNewRules = hba !== current.hba;
   if (!hasNewParameters && !hasNewRules) return;
-  if (ha.checker === null) {
+  if (ha.local === null) {
     throw new Problem(
       "conflict",
       "A witness has no PostgreSQL to check parameters and pg_hba rules with: send the change to a node that has one",
@@ -249,9 +249,9 @@ async function validateParameters(
   }
   const faults = await Promise.all([
     hasNewParameters
-      ? ha.checker.checkParameters(new Map(Object.entries(parameters)))
+      ? ha.local.instance.checkParameters(new Map(Object.entries(parameters)))
       : null,
-    hasNewRules ? ha.checker.checkRules(hba) : null,
+    hasNewRules ? ha.local.instance.checkRules(hba) : null,
   ]);
   const why = faults.filter((fault) => fault !== null).join("; ");
   if (why === "") return;

@@ -1,6 +1,5 @@
 import * as v from "valibot";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { type NodeContext, requireHa, requireHaForChange } from "../context.ts";
 import {
   defineRoute,
   jsonAnswers,
@@ -23,7 +22,7 @@ import {
   type ParameterChanges,
   parseClusterChanges,
 } from "./cluster_config.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import { configToJson, configVersionsToJson } from "./responses.ts";
 import {
   CONFIG_CHANGED_RESPONSE,
@@ -42,7 +41,7 @@ export const AUTHOR_FIELDS = {
 
 const NEEDS_RESTART = `
 select name from pg_catalog.pg_settings
-where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
+where ha = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
 
 /** The authenticated caller of a change, and the PostgreSQL that a dry run asks. */
 interface ChangeContext {
@@ -103,13 +102,13 @@ const DRY_RUN_TEXT = v.pipe(
 );
 
 /** The routes of the configuration, which is the same for all members. */
-export function configRoutes(context: NodeContext): Route[] {
+export function configRoutes(ha: Ha): Route[] {
   const change = <B extends object>(
     path: string,
     summary: string,
     body: RouteBody<B>,
     handle: (
-      ha: HighAvailability,
+      ha: Ha,
       body: B & ChangeContext,
     ) => Promise<RouteResponse>,
   ): Route =>
@@ -122,10 +121,10 @@ export function configRoutes(context: NodeContext): Route[] {
       body,
       answers: jsonAnswers(CONFIG_CHANGED_RESPONSE),
       handle: ({ body }, call) =>
-        handle(requireHaForChange(context, call), {
+        handle(ha.forCall(call), {
           ...body,
           by: call.identity,
-          instance: context.instance(),
+          instance: ha.local?.instance ?? null,
         }),
     });
   return [
@@ -142,7 +141,7 @@ export function configRoutes(context: NodeContext): Route[] {
       },
       answers: jsonAnswers(CONFIG_RESPONSE),
       handle: ({ query }, { identity }) =>
-        show(requireHa(context), query.version, identity),
+        show(ha.joined(), query.version, identity),
     }),
     defineRoute({
       method: "GET",
@@ -150,8 +149,7 @@ export function configRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "Their versions, newest first",
       answers: jsonAnswers(CONFIG_VERSIONS_RESPONSE),
-      handle: (_input, { identity }) =>
-        showHistory(requireHa(context), identity),
+      handle: (_input, { identity }) => showHistory(ha.joined(), identity),
     }),
     change(
       "/v1/config",
@@ -170,7 +168,7 @@ export function configRoutes(context: NodeContext): Route[] {
 
 /** A value may hold a password or a key, which only administrators see; others see the names. */
 function show(
-  ha: HighAvailability,
+  ha: Ha,
   version: number | null,
   identity: CallerIdentity,
 ): RouteResponse {
@@ -188,7 +186,7 @@ function show(
 }
 
 function showHistory(
-  ha: HighAvailability,
+  ha: Ha,
   identity: CallerIdentity,
 ): RouteResponse {
   const json = configVersionsToJson(ha);
@@ -203,7 +201,7 @@ function showHistory(
 }
 
 async function set(
-  ha: HighAvailability,
+  ha: Ha,
   body: v.InferOutput<typeof CHANGE_BODY> & ChangeContext,
 ): Promise<RouteResponse> {
   const parameters = parameterChangesOf(body.parameters);
@@ -222,7 +220,7 @@ async function set(
 }
 
 async function rollback(
-  ha: HighAvailability,
+  ha: Ha,
   body: v.InferOutput<typeof ROLLBACK_BODY> & ChangeContext,
 ): Promise<RouteResponse> {
   await ha.confirm();
@@ -239,7 +237,7 @@ async function rollback(
 }
 
 async function put(
-  ha: HighAvailability,
+  ha: Ha,
   request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
   body: ChangeContext & Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
 ): Promise<RouteResponse> {
@@ -263,7 +261,7 @@ async function put(
 
 /** Answers with the version in force, and with what would change. */
 async function preview(
-  ha: HighAvailability,
+  ha: Ha,
   change: ConfigChange,
   instance: Instance | null,
 ): Promise<RouteResponse> {

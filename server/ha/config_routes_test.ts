@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
-import type { NodeContext } from "../context.ts";
+import type { ClusterState } from "../../pg/cluster/mod.ts";
+import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import {
   type CallerIdentity,
   NO_CALL_DEADLINE,
@@ -17,12 +18,12 @@ const CONFIG = {
   comment: "",
   atMs: 0,
 };
-const CONTEXT = {
-  ha: () => ({ state: () => ({ configs: [CONFIG], members: new Map() }) }),
-} as unknown as NodeContext;
+const { ha: HA } = runOn(await idleNode(), {});
+HA.state = () =>
+  ({ configs: [CONFIG], members: new Map() }) as unknown as ClusterState;
 
 async function textFor(path: string, right: Right): Promise<string> {
-  const route = configRoutes(CONTEXT).find((one) =>
+  const route = configRoutes(HA).find((one) =>
     one.method === "GET" && one.path === path
   );
   const answer = await route?.handle({

@@ -5,40 +5,30 @@ import {
   newestEpoch,
 } from "../../pg/cluster/mod.ts";
 import { type Observations, whyNotSettled } from "../../pg/policy/mod.ts";
-import { RaftError, type RaftServer } from "../../raft/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { createPartProposer } from "../platform/state/propose.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import { requestMemberTask } from "./member_tasks.ts";
 import { switchOver } from "./operator_requests.ts";
-import type {
-  JobAction,
-  JobProgress,
-  RestartAction,
-  ScheduleCommand,
-  ScheduledJob,
+import {
+  isActiveJob,
+  type JobAction,
+  type JobProgress,
+  type RestartAction,
+  SCHEDULE,
+  type ScheduledJob,
 } from "./schedule.ts";
 
 const IDLE_POLL_MS = 500;
 const BUSY_POLL_MS = 50;
-/** A former leader must not repeat a step that its successor has taken. */
-const AS_LEADER = { forward: false };
 
 const LOG = logger("postgresql");
 /** A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon. */
 const MAX_JOB_DELAY_MS = 600_000;
 
-/** Options of {@linkcode runScheduledJobs}. */
-interface JobRunnerOptions {
-  readonly ha: HighAvailability;
-  readonly raft: RaftServer;
-  readonly jobs: () => readonly ScheduledJob[];
-  readonly signal: AbortSignal;
-}
-
 /** The input for a job's next step. */
-export function jobViewOf(ha: HighAvailability): JobView {
+export function jobViewOf(ha: Ha): JobView {
   return {
     state: ha.state(),
     observations: ha.reports.observations(),
@@ -46,41 +36,39 @@ export function jobViewOf(ha: HighAvailability): JobView {
   };
 }
 
-/** Carries out the jobs that are due whenever this node leads, until the signal. */
-export async function runScheduledJobs(
-  options: JobRunnerOptions,
-): Promise<void> {
-  const { ha, raft, jobs, signal } = options;
+/** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it has no timer. */
+export async function runScheduledJobs(ha: Ha): Promise<void> {
+  const { node } = ha;
+  const { raft, clock, signal } = node;
+  const hasWork = (): boolean =>
+    raft.leadership().role === "leader" &&
+    node.state(SCHEDULE).some(isActiveJob);
   while (!signal.aborted) {
-    const isBusy = dueJob(jobs(), Date.now()) !== null &&
-      raft.leadership().role === "leader";
+    if (!await node.waitFor(hasWork, MAX_JOB_DELAY_MS)) continue;
+    const isBusy = dueJob(node.state(SCHEDULE), Date.now()) !== null;
     if (isBusy) {
-      await takeStep(options).catch((error) =>
+      await takeStep(ha).catch((error) =>
         LOG.debug("A job's step is tried again", { error: messageOf(error) })
       );
     }
-    await pause(ha.clock, isBusy ? BUSY_POLL_MS : IDLE_POLL_MS, signal);
+    await pause(clock, isBusy ? BUSY_POLL_MS : IDLE_POLL_MS, signal);
   }
 }
 
-async function takeStep({ ha, raft, jobs }: JobRunnerOptions): Promise<void> {
-  const { term } = raft.leadership();
+async function takeStep(ha: Ha): Promise<void> {
+  const { node } = ha;
+  const asLeader = ha.asLeaderOf(node.raft.leadership().term);
   await ha.confirm();
-  const job = dueJob(jobs(), Date.now());
+  const job = dueJob(node.state(SCHEDULE), Date.now());
   if (job === null) return;
   const step = nextJobStep(job, jobViewOf(ha));
   if (step.kind === "update") {
-    return await save(raft, job, { ...step.progress, sinceMs: Date.now() });
+    return await save(node, job, { ...step.progress, sinceMs: Date.now() });
   }
   if (step.kind === "wait") {
-    if (step.why !== job.text) await save(raft, job, { text: step.why });
+    if (step.why !== job.text) await save(node, job, { text: step.why });
     return;
   }
-  const propose: HighAvailability["proposer"]["propose"] = (command) =>
-    raft.leadership().term === term
-      ? ha.proposer.propose(command, AS_LEADER)
-      : Promise.reject(new RaftError("not_leader", "The leader has changed"));
-  const asLeader = { ...ha, proposer: { ...ha.proposer, propose } };
   try {
     if (step.kind === "restart") await requestMemberTask(asLeader, step);
     else await switchOver(asLeader, step.target, step.from ?? undefined);
@@ -88,7 +76,7 @@ async function takeStep({ ha, raft, jobs }: JobRunnerOptions): Promise<void> {
     if (!(error instanceof Problem) || error.code === "outcome_unknown") {
       throw error;
     }
-    await save(raft, job, {
+    await save(node, job, {
       state: "failed",
       text: error.message,
       sinceMs: Date.now(),
@@ -97,16 +85,16 @@ async function takeStep({ ha, raft, jobs }: JobRunnerOptions): Promise<void> {
 }
 
 async function save(
-  raft: RaftServer,
+  node: LocalNode,
   { id, revision }: ScheduledJob,
   progress: Partial<JobProgress>,
 ): Promise<void> {
-  const command: ScheduleCommand = { type: "update", id, revision, progress };
-  const data = new TextEncoder().encode(JSON.stringify(command));
-  await createPartProposer(raft)(
-    { part: "schedule", once: null, data },
-    AS_LEADER,
-  );
+  await node.internal.propose(SCHEDULE, {
+    type: "update",
+    id,
+    revision,
+    progress,
+  }, { forward: false });
   if (progress.state === "failed") {
     LOG.warning("A job has failed", { job: id, why: progress.text });
   }

@@ -1,5 +1,12 @@
 import { join } from "node:path";
-import { messageOf, nullIfMissing } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  type HostPort,
+  isLoopback,
+  messageOf,
+  nullIfMissing,
+} from "../../base/mod.ts";
+import { isManaged } from "../../pg/agent/mod.ts";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import {
   EmbeddedError,
@@ -11,13 +18,17 @@ import {
   type Binaries,
   type BootstrapContent,
   checkPostgresConfig,
+  createInstance,
   dataMajor,
+  endOfLifeWarning,
   findBinaries,
   formatHba,
   type HbaOptions,
+  type Instance,
   InstanceError,
   type InstanceLog,
   type InstanceOptions,
+  ownedReason,
   surveyAdoption,
   syncRaceFixedIn,
 } from "../../pg/instance/mod.ts";
@@ -32,6 +43,8 @@ const EMBEDDED_DIRECTORY = "embedded";
 const LOG = logger("postgresql");
 /** The size limit of the bootstrap SQL. Larger content belongs in a restore. */
 const MAX_SQL_BYTES = 16 * 1024 * 1024;
+/** The minimum free space for a new data directory. */
+const MIN_FREE_BYTES = 200 * 1024 * 1024;
 
 async function exists(path: string): Promise<boolean> {
   return await nullIfMissing(Deno.stat(path)) !== null;
@@ -419,4 +432,134 @@ export function refuseSyncRaces({ members }: ClusterState): void {
         `install ${fixedIn} or later there first`,
     );
   }
+}
+
+/** The local PostgreSQL, after it passed the startup checks. */
+export interface LocalPostgres {
+  readonly instance: Instance;
+  readonly binaries: Binaries;
+}
+
+/**
+ * Finds this node's PostgreSQL and runs the startup checks, before anything is changed.
+ *
+ * @param config The node's configuration.
+ * @param makeDirectory Creates the node's directory, which holds the instance's run directory. It is called after the
+ * checks that do not need it.
+ * @returns The instance; null where PostgreSQL is not managed.
+ * @throws {InstanceError} If PostgreSQL cannot be managed, with advice.
+ */
+export async function findPostgres(
+  config: NodeConfig,
+  makeDirectory: () => Promise<void>,
+): Promise<LocalPostgres | null> {
+  const { postgresql, cluster, node } = config;
+  if (!postgresql.managed) {
+    await makeDirectory();
+    return null;
+  }
+  for (const name of postgresql.parameters.keys()) {
+    const reason = ownedReason(name);
+    if (reason === null) continue;
+    throw new InstanceError(
+      "bad_setting",
+      `[postgresql.parameters] sets ${name}, which pgraft owns: ${reason}; remove it`,
+    );
+  }
+  await refuseBadCommand(postgresql.onRoleChange);
+  const binaries = await resolveNodeBinaries(config, makeDirectory);
+  refuseSyncRace(binaries.version, cluster.synchronousMode);
+  const endOfLife = endOfLifeWarning(binaries.major);
+  if (endOfLife !== null) LOG.warning(endOfLife);
+  await makeDirectory();
+  const log: InstanceLog = (level, message, fields) =>
+    LOG[level](message, fields);
+  const options = instanceOptions(config, { binaries, log });
+  const instance = createInstance(options);
+  if (!options.tls && !isLoopback(postgresql.advertise.host)) {
+    LOG.warning(
+      "Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]",
+    );
+  }
+  if (!await isManaged(join(node.dataDir, "ha"))) {
+    if (cluster.adopt) await checkAdoptable(options, log);
+    else await refuseForeign(instance, postgresql.dataDir);
+  }
+  await refuseTakenPort(instance, postgresql.listen);
+  await refuseBadDirectory(instance, postgresql.dataDir);
+  return { instance, binaries };
+}
+
+async function refuseBadCommand(path: string | null): Promise<void> {
+  if (path === null) return;
+  const info = await Deno.stat(path).catch(() => null);
+  if (info?.isFile && ((info.mode ?? 0) & 0o111) !== 0) return;
+  throw new InstanceError(
+    "bad_setting",
+    `on_role_change in [postgresql] is ${path}, which is not an executable file: chmod +x it, or correct the path`,
+  );
+}
+
+/** Rejects versions with a startup race that acknowledges commits that no standby has (R5, T9). */
+export function refuseSyncRace(version: string, mode: string): void {
+  const fixedIn = syncRaceFixedIn(version);
+  if (fixedIn === null || mode === "off") return;
+  throw new InstanceError(
+    "bad_version",
+    `PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixedIn} or later, ` +
+      "or set synchronous_mode = off in [cluster]",
+  );
+}
+
+/** A database that pgraft did not make is never touched. */
+async function refuseForeign(
+  instance: Instance,
+  dataDir: string,
+): Promise<void> {
+  const data = await instance.inspect();
+  if (data.kind === "empty") return;
+  if (data.kind === "unusable") {
+    throw new InstanceError("unreadable_data", data.reason);
+  }
+  throw new InstanceError(
+    "foreign_data",
+    `${dataDir} holds a database that pgraft did not make (system identifier ${data.systemId}): ` +
+      "choose an empty directory in [postgresql] data_dir, move that one away, or found the cluster with it: serve --adopt",
+  );
+}
+
+/** Checks PostgreSQL's port before a database is created. */
+async function refuseTakenPort(
+  instance: Instance,
+  { host, port }: HostPort,
+): Promise<void> {
+  if (await instance.postmaster()) return;
+  try {
+    Deno.listen({ hostname: host, port }).close();
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AddrInUse)) throw error;
+    throw new InstanceError(
+      "port_taken",
+      `Port ${
+        formatHostPort({ host, port })
+      } is taken by another process: stop that one, or set listen in [postgresql] to HOST:PORT`,
+    );
+  }
+}
+
+async function refuseBadDirectory(
+  instance: Instance,
+  dataDir: string,
+): Promise<void> {
+  const data = await instance.inspect();
+  if (data.kind !== "empty") return;
+  const freeBytes = await instance.diskFreeBytes();
+  if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
+  const mebibytes = Math.round(freeBytes / 1024 / 1024);
+  throw new InstanceError(
+    "disk_full",
+    `${dataDir} has ${mebibytes} MB free, and PostgreSQL needs ${
+      MIN_FREE_BYTES / 1024 / 1024
+    } MB to begin with: free some, or choose another directory`,
+  );
 }

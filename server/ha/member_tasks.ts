@@ -11,7 +11,7 @@ import {
 import type { Instance } from "../../pg/instance/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import {
   checkSwitchover,
   proposeRequest,
@@ -37,7 +37,7 @@ export interface MemberTaskRequest {
  * @throws {Problem} When the member can't do it.
  */
 export async function requestMemberTask(
-  ha: HighAvailability,
+  ha: Ha,
   { id, kind, inPlace }: MemberTaskRequest,
 ): Promise<number> {
   await ha.confirm();
@@ -67,7 +67,7 @@ export async function requestMemberTask(
 }
 
 async function switchOverIfNeeded(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
   kind: TaskKind,
   inPlace: boolean,
@@ -83,7 +83,7 @@ async function switchOverIfNeeded(
 
 /** Turns a member's maintenance mode on or off. A primary switches over first. */
 export async function setMaintenance(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
   maintenance: boolean,
 ): Promise<void> {
@@ -102,7 +102,7 @@ function needsEveryMember(state: ClusterState): boolean {
 }
 
 /** Throws unless the cluster takes writes without a member's PostgreSQL. */
-export function checkMemberStop(ha: HighAvailability, id: MemberId): void {
+export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
   memberOf(state, id);
   requireLiveAgent(ha, id);
@@ -117,7 +117,7 @@ export function checkMemberStop(ha: HighAvailability, id: MemberId): void {
 
 /** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
 export async function stopMember(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
 ): Promise<void> {
   await ha.confirm();
@@ -142,7 +142,7 @@ function isPrimary(state: ClusterState, id: MemberId): boolean {
 }
 
 /** An agent that is down would run the task at some unexpected later time. */
-function requireLiveAgent(ha: HighAvailability, id: MemberId): void {
+function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
   throw new Problem(
     "conflict",
@@ -152,7 +152,7 @@ function requireLiveAgent(ha: HighAvailability, id: MemberId): void {
 
 /** Throws unless a crash of the primary would lose no commit, and a standby would take over soon. */
 export function checkDrill(
-  ha: HighAvailability,
+  ha: Ha,
 ): { readonly id: MemberId; readonly epoch: Epoch } {
   const why = whyUnsafe(ha);
   if (why !== null) {
@@ -162,7 +162,7 @@ export function checkDrill(
   return { id: present(currentPrimary(ha.state()), "the primary").id, epoch };
 }
 
-function whyUnsafe(ha: HighAvailability): string | null {
+function whyUnsafe(ha: Ha): string | null {
   const state = ha.state();
   if (state.paused) return "Failover is paused";
   if (state.mode === "off" || !newestRule(state)?.required) {
@@ -187,7 +187,7 @@ function whyUnsafe(ha: HighAvailability): string | null {
  * @returns The position of a commit that the standbys confirmed just before.
  */
 export async function crashForDrill(
-  ha: HighAvailability,
+  ha: Ha,
   instance: Instance,
   epoch: Epoch,
 ): Promise<string> {

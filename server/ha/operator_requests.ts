@@ -16,7 +16,8 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
+import { onClusterChange } from "./state.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
 const MAX_TARGET_LAG_BYTES = 16 << 20;
@@ -38,7 +39,7 @@ export interface PrimaryChangeResult {
  * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
  */
 export async function switchOver(
-  ha: HighAvailability,
+  ha: Ha,
   target: MemberId | null,
   from?: MemberId,
 ): Promise<PrimaryChangeResult> {
@@ -50,7 +51,7 @@ export async function switchOver(
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
 export function checkSwitchover(
-  ha: HighAvailability,
+  ha: Ha,
   target: MemberId | null,
   from?: MemberId,
 ): Epoch {
@@ -78,7 +79,7 @@ export function checkSwitchover(
 }
 
 function checkTarget(
-  ha: HighAvailability,
+  ha: Ha,
   state: ClusterState,
   target: MemberId | null,
 ): void {
@@ -99,7 +100,7 @@ function checkTarget(
 
 /** Why a member can't be switched over to; null when it can. */
 function whyNoSwitchover(
-  ha: HighAvailability,
+  ha: Ha,
   state: ClusterState,
   id: MemberId,
 ): string | null {
@@ -126,7 +127,7 @@ function whyNoSwitchover(
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
 function whyIneligible(
-  ha: HighAvailability,
+  ha: Ha,
   state: ClusterState,
   id: MemberId,
 ): string | null {
@@ -154,7 +155,7 @@ interface FailoverRequest {
  * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
  */
 export async function failOver(
-  ha: HighAvailability,
+  ha: Ha,
   { target, allowDataLoss }: FailoverRequest,
 ): Promise<PrimaryChangeResult> {
   await ha.confirm();
@@ -190,7 +191,7 @@ export async function failOver(
 
 /** Throws what {@linkcode failOver} would refuse now. */
 export function checkFailover(
-  ha: HighAvailability,
+  ha: Ha,
   { target, allowDataLoss }: FailoverRequest,
 ): void {
   const state = ha.state();
@@ -212,7 +213,7 @@ export function checkFailover(
 
 /** Refuses a failover that would stop the primary while no other member can take over. */
 function requireCandidate(
-  ha: HighAvailability,
+  ha: Ha,
   state: ClusterState,
   target: MemberId | null,
 ): void {
@@ -224,7 +225,7 @@ function requireCandidate(
 
 /** Refuses a target that can't win, before anything stops (R32). */
 function requireAbleTarget(
-  ha: HighAvailability,
+  ha: Ha,
   target: MemberId,
   allowDataLoss: boolean,
 ): void {
@@ -234,7 +235,7 @@ function requireAbleTarget(
 }
 
 function whyCannotWin(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
   allowDataLoss: boolean,
 ): string | null {
@@ -270,7 +271,7 @@ function whyBarred(state: ClusterState, id: MemberId): string | null {
 }
 
 /** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
-function refuseLoss(ha: HighAvailability, state: ClusterState): void {
+function refuseLoss(ha: Ha, state: ClusterState): void {
   const seen = ha.reports.observations();
   const there = [...state.members.keys()].filter((id) =>
     seen.get(id)?.agent === "alive" &&
@@ -302,7 +303,7 @@ function refuseLoss(ha: HighAvailability, state: ClusterState): void {
 
 /** Waits for the end of a failover that the policy has yet to begin. */
 export async function waitForEpochAfter(
-  ha: HighAvailability,
+  ha: Ha,
   since: Epoch,
 ): Promise<PrimaryChangeResult> {
   const hasBegun = (state: ClusterState): boolean => newestEpoch(state) > since;
@@ -317,7 +318,7 @@ export async function waitForEpochAfter(
 
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
 async function waitForNewPrimary(
-  ha: HighAvailability,
+  ha: Ha,
   since: Epoch,
   target: MemberId | null,
 ): Promise<PrimaryChangeResult> {
@@ -357,7 +358,7 @@ async function waitForNewPrimary(
 
 /** Pauses or resumes the policy's automatic actions (R33). */
 export async function setPaused(
-  ha: HighAvailability,
+  ha: Ha,
   paused: boolean,
 ): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
@@ -365,7 +366,7 @@ export async function setPaused(
 
 /** Changes some tags of a member. */
 export async function setTags(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
   change: Partial<Tags>,
 ): Promise<Tags> {
@@ -382,7 +383,7 @@ export async function setTags(
  * that no commit depends on its copy, and it receives no more WAL.
  */
 export async function removeFromSyncRules(
-  ha: HighAvailability,
+  ha: Ha,
   id: MemberId,
 ): Promise<void> {
   if (!ha.state().members.has(id)) return;
@@ -414,10 +415,10 @@ function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
 
 /** Commits an operator's command. Throws a conflict if the state machine refuses it. */
 export async function proposeRequest(
-  ha: HighAvailability,
+  ha: Ha,
   command: ClusterCommand,
 ): Promise<void> {
-  const result = await ha.proposer.propose(command);
+  const result = await ha.propose(command);
   if (result.kind === "done") return;
   throw new Problem("conflict", result.why);
 }
@@ -431,11 +432,15 @@ export async function proposeRequest(
  * @returns The state then, or at the deadline.
  */
 export async function waitForClusterState(
-  ha: HighAvailability,
+  ha: Ha,
   timeoutMs: number,
   holds: (state: ClusterState) => boolean,
 ): Promise<ClusterState> {
-  const limits = { clock: ha.clock, timeoutMs };
-  await waitForChange(ha.onChange, () => holds(ha.state()), limits);
+  const limits = { clock: ha.node.clock, timeoutMs };
+  await waitForChange(
+    (listener) => onClusterChange(ha.node, listener),
+    () => holds(ha.state()),
+    limits,
+  );
   return ha.state();
 }

@@ -1,17 +1,8 @@
-import {
-  type Clock,
-  createWaker,
-  messageOf,
-  type Waker,
-} from "../../base/mod.ts";
-import {
-  type ClusterCommand,
-  type ClusterPhase,
-  type ClusterState,
-  type CommandResult,
-  type DataMember,
-  encodeClusterCommand,
-  type MemberId,
+import { createWaker, messageOf, type Waker } from "../../base/mod.ts";
+import type {
+  ClusterPhase,
+  DataMember,
+  MemberId,
 } from "../../pg/cluster/mod.ts";
 import {
   decide,
@@ -19,13 +10,12 @@ import {
   isStopPrepared,
   type Observation,
   type PolicyInput,
-  type PolicySettings,
 } from "../../pg/policy/mod.ts";
-import type { ProposeOptions, RaftServer, Term } from "../../raft/mod.ts";
-import type { CallDeadline } from "../platform/http/problem.ts";
+import type { Term } from "../../raft/mod.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { createPartProposer, proposeStep } from "../platform/state/propose.ts";
 import type { AgentReports } from "./agent_reports.ts";
+import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
@@ -44,146 +34,120 @@ const REPORT_OVERDUE_MS = 600;
 /** How long the fastest polling lasts. */
 const ALERT_MS = 3000;
 
-/** Options of {@linkcode startPolicyLoop}. */
-interface PolicyLoopOptions {
-  readonly raft: RaftServer;
-  readonly reports: AgentReports;
-  readonly clock: Clock;
-  readonly settings: PolicySettings;
-  readonly proposer: Proposer;
-  state(): ClusterState;
+/** PostgreSQL may run without its agent for so many election timeouts, and at least this long (R7, R8). */
+const AGENT_GRACE_TIMEOUTS = 3;
+const MIN_AGENT_GRACE_MS = 3000;
+
+/** An operator who makes the cluster patient with a slow machine also gives its agent more time to restart. */
+export function agentGraceMs(electionTimeoutMs: number): number {
+  return Math.max(MIN_AGENT_GRACE_MS, AGENT_GRACE_TIMEOUTS * electionTimeoutMs);
 }
 
-/** The loop that runs the failover policy while this node is the Raft leader. */
-export interface PolicyLoop {
-  /** Wakes the loop to evaluate the policy at once. */
-  wake(): void;
-  /** Evaluates the policy on this node's view, without proposing anything. */
-  evaluate(): { readonly input: PolicyInput; readonly decision: Decision };
-  stop(): Promise<void>;
-}
-
-interface PolicyLoopState {
-  readonly options: PolicyLoopOptions;
-  stopped: boolean;
-  readonly waker: Waker;
+/** Runs the failover policy while this node is the Raft leader. */
+export class PolicyLoop {
+  readonly #node: LocalNode;
+  readonly #reports: AgentReports;
+  readonly #waker: Waker;
   /** The last term in which this leader applied an entry of that term (R10). */
-  confirmedTerm: Term;
-  phase: string;
-  phaseSinceMs: number;
-  lastLogged: string;
-}
+  #confirmedTerm: Term = 0;
+  #phase = { name: "", sinceMs: 0 };
+  #lastLogged = "";
 
-/** Starts the policy loop of a node. */
-export function startPolicyLoop(options: PolicyLoopOptions): PolicyLoop {
-  const loop: PolicyLoopState = {
-    options,
-    stopped: false,
-    waker: createWaker(options.clock),
-    confirmedTerm: 0,
-    phase: "",
-    phaseSinceMs: options.clock.nowMs(),
-    lastLogged: "",
-  };
-  const running = run(loop);
-  const { wake } = loop.waker;
-  return {
-    wake,
-    evaluate: () => evaluatePolicy(loop),
-    async stop(): Promise<void> {
-      loop.stopped = true;
-      wake();
-      await running;
-    },
-  };
-}
+  constructor(node: LocalNode, reports: AgentReports) {
+    this.#node = node;
+    this.#reports = reports;
+    this.#waker = createWaker(node.clock);
+    reports.listeners.push(this.#waker.wake);
+  }
 
-async function run(loop: PolicyLoopState): Promise<void> {
-  while (!loop.stopped) {
-    try {
-      if (await mayDecide(loop)) await decideOnce(loop);
-    } catch (error) {
-      LOG.info("A decision was not committed", { reason: messageOf(error) });
+  /** Decides until the signal. A node that is stopping goes on, since its own agent may need a switchover. */
+  async run(signal: AbortSignal): Promise<void> {
+    const { wake } = this.#waker;
+    const unsubscribe = onClusterChange(this.#node, wake);
+    signal.addEventListener("abort", wake);
+    this.#phase = { name: "", sinceMs: this.#node.clock.nowMs() };
+    while (!signal.aborted) {
+      try {
+        if (await this.#mayDecide()) await this.#decide();
+      } catch (error) {
+        LOG.info("A decision was not committed", { reason: messageOf(error) });
+      }
+      if (!signal.aborted) await this.#waker.sleep(this.#sleepMs());
     }
-    if (!loop.stopped) await loop.waker.sleep(sleepMs(loop));
+    unsubscribe();
   }
-}
 
-/** A follower can poll slowly: it is woken when it becomes the leader. */
-function sleepMs({ options, phaseSinceMs }: PolicyLoopState): number {
-  const { raft, reports, clock } = options;
-  if (raft.leadership().role !== "leader") return POLICY_IDLE_POLL_MS;
-  const phaseMs = clock.nowMs() - phaseSinceMs;
-  return policyPollIntervalMs(options.state(), reports.observations(), phaseMs);
-}
-
-/** A leader may decide only after it has applied all entries committed before its term (R10). */
-async function mayDecide(loop: PolicyLoopState): Promise<boolean> {
-  const { raft } = loop.options;
-  const { role, term } = raft.leadership();
-  if (role !== "leader") return false;
-  if (loop.confirmedTerm === term) return true;
-  await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
-  const now = raft.leadership();
-  if (now.role !== "leader" || now.term !== term) return false;
-  loop.confirmedTerm = term;
-  return true;
-}
-
-async function decideOnce(loop: PolicyLoopState): Promise<void> {
-  const { proposer } = loop.options;
-  const { decision: { command, findings } } = evaluatePolicy(loop);
-  logDecision(loop, findings.map(({ text }) => text).join("; "), command);
-  if (!command) return;
-  const result = await proposer.propose(command, {
-    timeoutMs: PROPOSE_TIMEOUT_MS,
-    forward: false,
-  });
-  if (result.kind === "refused") {
-    LOG.info(`The state machine refused a policy decision: ${result.why}`);
+  /** Evaluates the policy on this node's view, without proposing anything. */
+  evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
+    const { raft, clock, config: { cluster }, electionTimeoutMs } = this.#node;
+    const state = this.#node.state(CLUSTER);
+    const { phase } = state;
+    // A pending switchover has its own deadline, so it counts as a separate phase here.
+    const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
+    const epoch = "epoch" in phase ? phase.epoch : 0;
+    const observations = this.#reports.observations();
+    const name = `${phase.kind} ${epoch} ${handover} ${
+      isStopPrepared(state, observations)
+    }`;
+    const nowMs = clock.nowMs();
+    if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
+    const input: PolicyInput = {
+      observations,
+      settings: {
+        electionTimeoutMs,
+        agentGraceMs: agentGraceMs(electionTimeoutMs),
+        maximumLagBytes: cluster.maximumLagBytes,
+        adopts: cluster.adopt,
+      },
+      phaseMs: nowMs - this.#phase.sinceMs,
+      raftMembers: raft.status().members.map(({ id }) => id),
+      wallMs: Date.now(),
+    };
+    return { input, decision: decide(state, input) };
   }
-  loop.waker.wake();
-}
 
-function logDecision(
-  loop: PolicyLoopState,
-  why: string,
-  command: ClusterCommand | null,
-): void {
-  if (!command) return;
-  const text = `Deciding: ${command.type}; ${why}`;
-  if (text === loop.lastLogged) return;
-  loop.lastLogged = text;
-  const isGrave = command.type === "attempt" || command.type === "grant";
-  if (isGrave) LOG.warning(text);
-  else LOG.info(text);
-}
-
-function evaluatePolicy(
-  loop: PolicyLoopState,
-): { readonly input: PolicyInput; readonly decision: Decision } {
-  const { raft, reports, clock, settings } = loop.options;
-  const state = loop.options.state();
-  const { phase } = state;
-  // A pending switchover has its own deadline, so it counts as a separate phase here.
-  const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
-  const epoch = "epoch" in phase ? phase.epoch : 0;
-  const observations = reports.observations();
-  const isPrepared = isStopPrepared(state, observations);
-  const name = `${phase.kind} ${epoch} ${handover} ${isPrepared}`;
-  const nowMs = clock.nowMs();
-  if (name !== loop.phase) {
-    loop.phase = name;
-    loop.phaseSinceMs = nowMs;
+  /** A follower can poll slowly: it is woken when it becomes the leader. */
+  #sleepMs(): number {
+    const node = this.#node;
+    if (node.raft.leadership().role !== "leader") return POLICY_IDLE_POLL_MS;
+    return policyPollIntervalMs(
+      node.state(CLUSTER),
+      this.#reports.observations(),
+      node.clock.nowMs() - this.#phase.sinceMs,
+    );
   }
-  const input: PolicyInput = {
-    observations,
-    settings,
-    phaseMs: nowMs - loop.phaseSinceMs,
-    raftMembers: raft.status().members.map(({ id }) => id),
-    wallMs: Date.now(),
-  };
-  return { input, decision: decide(state, input) };
+
+  /** A leader may decide only after it has applied all entries committed before its term (R10). */
+  async #mayDecide(): Promise<boolean> {
+    const { raft } = this.#node;
+    const { role, term } = raft.leadership();
+    if (role !== "leader") return false;
+    if (this.#confirmedTerm === term) return true;
+    await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
+    const now = raft.leadership();
+    if (now.role !== "leader" || now.term !== term) return false;
+    this.#confirmedTerm = term;
+    return true;
+  }
+
+  async #decide(): Promise<void> {
+    const { command, findings } = this.evaluate().decision;
+    if (!command) return;
+    const text = `Deciding: ${command.type}; ${
+      findings.map(({ text }) => text).join("; ")
+    }`;
+    const isGrave = command.type === "attempt" || command.type === "grant";
+    if (text !== this.#lastLogged) LOG[isGrave ? "warning" : "info"](text);
+    this.#lastLogged = text;
+    const result = await this.#node.internal.propose(CLUSTER, command, {
+      timeoutMs: PROPOSE_TIMEOUT_MS,
+      forward: false,
+    });
+    if (result.kind === "refused") {
+      LOG.info(`The state machine refused a policy decision: ${result.why}`);
+    }
+    this.#waker.wake();
+  }
 }
 
 /** The part of the replicated state that determines the poll interval. */
@@ -216,41 +180,4 @@ export function policyPollIntervalMs(
   return Math.min(...unheardMs) < ALERT_MS
     ? POLICY_FAST_POLL_MS
     : POLICY_SLOW_POLL_MS;
-}
-
-/** Proposes cluster commands to Raft. */
-export interface Proposer {
-  /**
-   * Resolves with the command's result once it is applied here.
-   *
-   * @throws {RaftError} If the command was not committed in time, or the outcome is unknown.
-   */
-  propose(
-    command: ClusterCommand,
-    options?: ProposeOptions,
-  ): Promise<CommandResult>;
-  /** Proposes a command as one step of a request, within the request's deadline. */
-  proposeFor(
-    command: ClusterCommand,
-    end: CallDeadline,
-  ): Promise<CommandResult>;
-}
-
-/** Creates a proposer on a Raft server. */
-export function createProposer(
-  raft: Pick<RaftServer, "proposeOperation">,
-): Proposer {
-  const commit = createPartProposer(raft);
-  const stepOf = (command: ClusterCommand) =>
-    ({ part: "cluster", data: encodeClusterCommand(command) }) as const;
-  return {
-    propose: async (command, options = {}) =>
-      resultOf(await commit({ ...stepOf(command), once: null }, options)),
-    proposeFor: async (command, end) =>
-      resultOf(await proposeStep(commit, stepOf(command), end)),
-  };
-}
-
-function resultOf(bytes: Uint8Array): CommandResult {
-  return JSON.parse(new TextDecoder().decode(bytes));
 }

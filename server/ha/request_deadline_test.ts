@@ -1,17 +1,21 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
+import { applyTo, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { createCallDeadline } from "../platform/http/problem.ts";
-import { type HighAvailability, withRequestDeadline } from "./ha.ts";
 import { setTags } from "./operator_requests.ts";
-import { createProposer } from "./policy_loop.ts";
+import { CLUSTER } from "./state.ts";
 
 const GIVEN_UP = "No leader took the proposal in time; nothing happened";
 
 Deno.test("tags are not changed once their caller has given up, though a leader is found then", async () => {
   const caller = new AbortController();
   const proposed: unknown[] = [];
-  const raft: Pick<RaftServer, "proposeOperation"> = {
+  const raft: Partial<RaftServer> = {
+    // The majority comes back when the caller has gone.
+    read: (query) => {
+      caller.abort();
+      return Promise.resolve(query());
+    },
     proposeOperation: (operation, { isWanted } = {}) => {
       if (isWanted?.() === false) return Promise.reject(new Error(GIVEN_UP));
       proposed.push(operation);
@@ -19,12 +23,16 @@ Deno.test("tags are not changed once their caller has given up, though a leader 
       return Promise.resolve({ index: 1, result });
     },
   };
-  const ha: Partial<HighAvailability> = {
-    state: () => ({ members: new Map([[1, {}]]) }) as unknown as ClusterState,
-    // The majority comes back when the caller has gone.
-    confirm: () => Promise.resolve(caller.abort()),
-    proposer: createProposer(raft),
-  };
+  const { ha, node } = runOn(await idleNode(), raft);
+  applyTo(node.machine, CLUSTER, {
+    type: "register",
+    id: 1,
+    host: "a",
+    port: 5432,
+    version: "15.18",
+    mode: "quorum",
+    verifier: "v",
+  });
   const end = createCallDeadline({
     nowMs: () => 0,
     endMs: 5000,
@@ -33,7 +41,7 @@ Deno.test("tags are not changed once their caller has given up, though a leader 
   });
 
   const change = setTags(
-    withRequestDeadline(ha as HighAvailability, end),
+    ha.forCall({ end }),
     1,
     { nofailover: true },
   );

@@ -26,7 +26,7 @@ import {
   flattenConfigVersion,
   formatClusterSettings,
 } from "./cluster_config.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import type { PostgresStatus } from "./metrics.ts";
 import { describeHookFailure } from "./role_hook.ts";
 import type {
@@ -48,7 +48,7 @@ import type {
 export const AGENT_IS_SILENT = "Its agent does not answer";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
-export function primaryToJson(ha: HighAvailability): ClusterJson["primary"] {
+export function primaryToJson(ha: Ha): ClusterJson["primary"] {
   const state = ha.state();
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
@@ -64,7 +64,7 @@ export function primaryToJson(ha: HighAvailability): ClusterJson["primary"] {
 
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
 export function serviceToJson(
-  ha: HighAvailability,
+  ha: Ha,
   group: GroupView,
 ): ServiceJson {
   const { code, writable, spareNodes, text, next } = describeService(
@@ -76,7 +76,7 @@ export function serviceToJson(
 }
 
 /** The sync rule for `/v1/cluster`; null if there is none. */
-export function syncToJson(ha: HighAvailability): ClusterJson["sync"] {
+export function syncToJson(ha: Ha): ClusterJson["sync"] {
   const state = ha.state();
   const rule = newestRule(state);
   if (!rule) return null;
@@ -90,7 +90,7 @@ export function syncToJson(ha: HighAvailability): ClusterJson["sync"] {
 
 /** A member's PostgreSQL for `/v1/cluster`; null for a member without PostgreSQL. */
 export function memberPostgresToJson(
-  ha: HighAvailability,
+  ha: Ha,
   id: number,
 ): MemberPostgresJson & Pick<MemberJson, "role" | "state" | "tags"> | null {
   const state = ha.state();
@@ -148,7 +148,7 @@ function subscriptionTrouble(
 }
 
 /** Returns why no client can log in on the primary, or null. */
-export function whyPrimaryRefusesLogins(ha: HighAvailability): string | null {
+export function whyPrimaryRefusesLogins(ha: Ha): string | null {
   const id = currentPrimary(ha.state())?.id ?? 0;
   return ha.reports.report(id)?.loginsRefused ?? null;
 }
@@ -193,7 +193,7 @@ function memberConfigToJson(report: AgentReport | null): MemberConfigJson {
 
 /** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
 export function configToJson(
-  ha: HighAvailability,
+  ha: Ha,
   config: ConfigVersion,
 ): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
@@ -217,7 +217,7 @@ function configHeadToJson(
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
 export function configVersionsToJson(
-  ha: HighAvailability,
+  ha: Ha,
 ): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
   const values = configs.map(flattenConfigVersion);
@@ -272,7 +272,7 @@ function roleOf(
 }
 
 function lagOf(
-  ha: HighAvailability,
+  ha: Ha,
   state: ClusterState,
   report: AgentReport | null,
 ): number | null {
@@ -290,7 +290,7 @@ function replayLagOf(report: AgentReport | null): number | null {
 
 /** The values for the metrics of a node's PostgreSQL. */
 export function postgresStatus(
-  ha: HighAvailability,
+  ha: Ha,
   id: number,
 ): PostgresStatus {
   const state = ha.state();
@@ -316,7 +316,7 @@ export function postgresStatus(
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */
-export function countFailoverCandidates(ha: HighAvailability): number | null {
+export function countFailoverCandidates(ha: Ha): number | null {
   const { members } = ha.state();
   if (members.size < 2) return null;
   return [...members.values()].filter(({ id, tags, maintenance, leaving }) =>
@@ -331,10 +331,10 @@ function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {
 
 /** The policy's findings and next command (`/v1/explain`). */
 export function explainToJson(
-  ha: HighAvailability,
+  ha: Ha,
 ): Omit<ExplainJson, "service"> {
   const state = ha.state();
-  const { input, decision } = ha.policyLoop.evaluate();
+  const { input, decision } = ha.policy.evaluate();
   return {
     phase: state.phase.kind,
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
@@ -351,7 +351,7 @@ export function explainToJson(
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
 export function historyToJson(
-  ha: HighAvailability,
+  ha: Ha,
 ): JsonOf<typeof HISTORY_RESPONSE> {
   return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }

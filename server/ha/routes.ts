@@ -2,15 +2,6 @@ import * as v from "valibot";
 import { countsForQuorum, currentPrimary } from "../../pg/cluster/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import {
-  type NodeContext,
-  proposeForCall,
-  raftStatus,
-  requireHa,
-  requireHaForChange,
-} from "../context.ts";
-import { DRILL_RESPONSE } from "../health/schemas.ts";
-import { readWithConsistency } from "../kv/routes.ts";
-import {
   defineRoute,
   EMPTY_BODY,
   integerParameter,
@@ -28,14 +19,16 @@ import type {
   RouteCall,
   RouteResponse,
 } from "../platform/http/route.ts";
-import { beginCall, createPartProposer } from "../platform/state/propose.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { Question } from "../platform/peers/question.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
 import { AUTHOR_FIELDS, formatConfigAuthor } from "./config_routes.ts";
-import type { HighAvailability } from "./ha.ts";
+import type { Ha } from "./ha.ts";
 import { jobViewOf, membersToRestart } from "./jobs.ts";
 import {
   checkDrill,
   checkMemberStop,
+  crashForDrill,
   type MemberTaskRequest,
   requestMemberTask,
   setMaintenance,
@@ -58,12 +51,13 @@ import {
 } from "./responses.ts";
 import {
   type JobAction,
+  SCHEDULE,
   type ScheduleCommand,
   type ScheduledJob,
-  type ScheduleResult,
   whyNoNewJob,
 } from "./schedule.ts";
 import {
+  DRILL_RESPONSE,
   DRY_RUN_RESPONSE,
   EXPLAIN_RESPONSE,
   HISTORY_RESPONSE,
@@ -86,6 +80,7 @@ const MODE_BODY = v.strictObject({
   ...AUTHOR_FIELDS,
 });
 const MAX_AHEAD_MS = 366 * 86_400_000;
+const CRASH = { timeoutMs: 20_000, isChange: true };
 const NODE = v.optional(v.nullable(MEMBER_ID_FIELD), null);
 const FLAG = v.optional(v.boolean(), false);
 const JOB_FIELDS = {
@@ -139,13 +134,13 @@ type ChangeRouteFactory = <B>(
   body: RouteBody<B>,
   answers: ResponseSpecs,
   handle: (
-    ha: HighAvailability,
+    ha: Ha,
     body: B,
     call: RouteCall,
   ) => Promise<RouteResponse>,
 ) => Route;
 
-function changeRouteFactory(context: NodeContext): ChangeRouteFactory {
+function changeRouteFactory(ha: Ha): ChangeRouteFactory {
   return (access, method, path, summary, body, answers, handle) =>
     defineRoute({
       method,
@@ -154,16 +149,15 @@ function changeRouteFactory(context: NodeContext): ChangeRouteFactory {
       summary,
       body,
       answers,
-      handle: ({ body }, call) =>
-        handle(requireHaForChange(context, call), body, call),
+      handle: ({ body }, call) => handle(ha.forCall(call), body, call),
     });
 }
 
 /** The routes of PostgreSQL's high availability. */
-export function haRoutes(context: NodeContext): Route[] {
-  const change = changeRouteFactory(context);
+export function haRoutes(ha: Ha): Route[] {
+  const change = changeRouteFactory(ha);
   return [
-    ...readRoutes(context),
+    ...readRoutes(ha),
     change(
       "operate",
       "POST",
@@ -181,7 +175,7 @@ export function haRoutes(context: NodeContext): Route[] {
       jsonBody(FAILOVER_BODY),
       jsonAnswers(NEW_PRIMARY_RESPONSE),
       async (ha, body) => {
-        requireMajority(context);
+        requireMajority(ha);
         return await handleFailover(ha, body);
       },
     ),
@@ -212,12 +206,13 @@ export function haRoutes(context: NodeContext): Route[] {
       jsonAnswers(SYNC_MODE_RESPONSE),
       setSync,
     ),
-    ...memberRoutes(context),
+    ...memberRoutes(ha),
+    ...scheduleRoutes(ha),
   ];
 }
 
 /** The read-only routes. */
-function readRoutes(context: NodeContext): Route[] {
+function readRoutes(ha: Ha): Route[] {
   return [{
     method: "GET",
     path: "/v1/explain",
@@ -225,8 +220,8 @@ function readRoutes(context: NodeContext): Route[] {
     summary: "Explain the cluster's state",
     answers: jsonAnswers(EXPLAIN_RESPONSE),
     handle: () => {
-      const ha = requireHa(context);
-      const service = serviceStatusOf(context, raftStatus(context));
+      ha.node.requireJoined();
+      const service = serviceStatusOf(ha, ha.node.status());
       return respondWith(EXPLAIN_RESPONSE, { service, ...explainToJson(ha) });
     },
   }, {
@@ -235,8 +230,7 @@ function readRoutes(context: NodeContext): Route[] {
     access: "read",
     summary: "The changes of primary",
     answers: jsonAnswers(HISTORY_RESPONSE),
-    handle: () =>
-      respondWith(HISTORY_RESPONSE, historyToJson(requireHa(context))),
+    handle: () => respondWith(HISTORY_RESPONSE, historyToJson(ha.joined())),
   }];
 }
 
@@ -252,7 +246,7 @@ const SIMPLE_TASKS = [
 ] as const;
 
 /** The routes that act on one member. */
-function memberRoutes(context: NodeContext): Route[] {
+function memberRoutes(ha: Ha): Route[] {
   const change = <B>(
     access: Right,
     method: Route["method"],
@@ -261,7 +255,7 @@ function memberRoutes(context: NodeContext): Route[] {
     body: RouteBody<B>,
     answers: ResponseSpecs,
     handle: (
-      ha: HighAvailability,
+      ha: Ha,
       id: number,
       body: B,
       call: RouteCall,
@@ -276,7 +270,7 @@ function memberRoutes(context: NodeContext): Route[] {
       body,
       answers,
       handle: ({ params, body }, call) =>
-        handle(requireHaForChange(context, call), params.id, body, call),
+        handle(ha.forCall(call), params.id, body, call),
     });
   return [
     change(
@@ -322,7 +316,7 @@ function memberRoutes(context: NodeContext): Route[] {
 }
 
 async function putMaintenance(
-  ha: HighAvailability,
+  ha: Ha,
   id: number,
   { maintenance }: v.InferOutput<typeof MAINTENANCE_BODY>,
 ): Promise<RouteResponse> {
@@ -331,7 +325,7 @@ async function putMaintenance(
 }
 
 async function assignTask(
-  ha: HighAvailability,
+  ha: Ha,
   request: MemberTaskRequest,
 ): Promise<RouteResponse> {
   const { id, kind } = request;
@@ -343,7 +337,7 @@ async function assignTask(
 }
 
 async function handleSwitchover(
-  ha: HighAvailability,
+  ha: Ha,
   { target, from }: v.InferOutput<typeof SWITCHOVER_BODY>,
 ): Promise<RouteResponse> {
   const { primary, epoch, record } = await switchOver(ha, target ?? null, from);
@@ -355,14 +349,14 @@ async function handleSwitchover(
 }
 
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
-export function requireMajority(context: NodeContext): void {
-  const service = serviceStatusOf(context, raftStatus(context));
+export function requireMajority(ha: Ha): void {
+  const service = serviceStatusOf(ha, ha.node.status());
   if (service?.code !== "no_majority") return;
   throw new Problem("no_quorum", `${service.text}. ${service.next}`);
 }
 
 async function handleFailover(
-  ha: HighAvailability,
+  ha: Ha,
   body: v.InferOutput<typeof FAILOVER_BODY>,
 ): Promise<RouteResponse> {
   const { primary, epoch, record } = await failOver(ha, {
@@ -377,7 +371,7 @@ async function handleFailover(
 }
 
 async function pause(
-  ha: HighAvailability,
+  ha: Ha,
   paused: boolean,
 ): Promise<RouteResponse> {
   await setPaused(ha, paused);
@@ -385,7 +379,7 @@ async function pause(
 }
 
 async function setSync(
-  ha: HighAvailability,
+  ha: Ha,
   { mode, author, comment }: v.InferOutput<typeof MODE_BODY>,
   { identity }: RouteCall,
 ): Promise<RouteResponse> {
@@ -397,7 +391,7 @@ async function setSync(
 }
 
 async function putTags(
-  ha: HighAvailability,
+  ha: Ha,
   id: number,
   body: v.InferOutput<typeof TAGS_BODY>,
   { identity }: RouteCall,
@@ -432,7 +426,7 @@ const DRY_RUN_BODY = v.variant("kind", [
 ]);
 
 /** The routes of planned work. */
-export function scheduleRoutes(context: NodeContext): Route[] {
+function scheduleRoutes(ha: Ha): Route[] {
   return [
     defineRoute({
       method: "GET",
@@ -441,11 +435,7 @@ export function scheduleRoutes(context: NodeContext): Route[] {
       summary: "List the scheduled and running jobs",
       answers: jsonAnswers(SCHEDULE_RESPONSE),
       handle: async () => {
-        const jobs = await readWithConsistency(
-          context,
-          false,
-          context.machine.schedule,
-        );
+        const jobs = await ha.node.read(() => ha.node.state(SCHEDULE));
         return respondWith(SCHEDULE_RESPONSE, {
           jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id),
         });
@@ -460,7 +450,7 @@ export function scheduleRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(JOB_RESPONSE, [201]),
       handle: async ({ body }, call) => {
         const job = await scheduleJob(
-          context,
+          ha,
           call,
           actionOf(body),
           body.at_ms,
@@ -479,16 +469,16 @@ export function scheduleRoutes(context: NodeContext): Route[] {
       handle: async ({ params }, call) =>
         respondWith(
           JOB_RESPONSE,
-          jobToJson(await cancelScheduledJob(context, call, params.id)),
+          jobToJson(await cancelScheduledJob(ha, call, params.id)),
         ),
     }),
-    dryRunRoute(context),
-    stopRoute(context),
-    drillRoute(context),
+    dryRunRoute(ha),
+    stopRoute(ha),
+    drillRoute(ha),
   ];
 }
 
-function dryRunRoute(context: NodeContext): Route {
+function dryRunRoute(shared: Ha): Route {
   return defineRoute({
     method: "POST",
     path: "/v1/dry-run",
@@ -499,23 +489,21 @@ function dryRunRoute(context: NodeContext): Route {
     body: jsonBody(DRY_RUN_BODY),
     answers: jsonAnswers(DRY_RUN_RESPONSE),
     handle: async ({ body }, call) => {
-      const ha = requireHaForChange(context, call);
-      await ha.confirm();
+      const ha = await shared.confirmedFor(call);
       return respondWith(DRY_RUN_RESPONSE, {
-        nodes: dryRun(context, ha, body),
+        nodes: dryRun(ha, body),
       });
     },
   });
 }
 
 function dryRun(
-  context: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
   body: v.InferOutput<typeof DRY_RUN_BODY>,
 ): number[] {
   switch (body.kind) {
     case "drill":
-      return [drillTarget(context, ha).id];
+      return [drillTarget(ha).id];
     case "stop":
       checkMemberStop(ha, body.node);
       return [body.node];
@@ -526,11 +514,11 @@ function dryRun(
       });
       return primaryIds(ha);
     default:
-      return checkJob(context, ha, actionOf(body), body.at_ms);
+      return checkJob(ha, actionOf(body), body.at_ms);
   }
 }
 
-function stopRoute(context: NodeContext): Route {
+function stopRoute(shared: Ha): Route {
   return defineRoute({
     method: "POST",
     path: "/v1/nodes/:id/stop",
@@ -540,7 +528,7 @@ function stopRoute(context: NodeContext): Route {
     body: EMPTY_BODY,
     answers: jsonAnswers(MAINTENANCE_RESPONSE),
     handle: async ({ params: { id } }, call) => {
-      const ha = await confirmedHa(context, call);
+      const ha = await shared.confirmedFor(call);
       if (
         [...ha.state().members.values()].filter(countsForQuorum).length === 2
       ) {
@@ -566,66 +554,54 @@ function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
 
 /** Checks a job and adds it to the schedule. With `atMs` null it starts at once. */
 export async function scheduleJob(
-  context: NodeContext,
+  ha: Ha,
   call: RouteCall,
   action: JobAction,
   atMs: number | null,
   author = "",
 ): Promise<ScheduledJob> {
-  checkJob(context, await confirmedHa(context, call), action, atMs);
+  checkJob(await ha.confirmedFor(call), action, atMs);
   const request = {
     action,
     atMs,
     createdAtMs: Date.now(),
     author: formatConfigAuthor(call.identity, author),
   };
-  return await changeSchedule(context, call, { type: "add", request });
+  return await changeSchedule(ha.node, call, { type: "add", request });
 }
 
 /** Cancels a job that has not ended. */
 export async function cancelScheduledJob(
-  context: NodeContext,
+  ha: Ha,
   call: RouteCall,
   id: number,
 ): Promise<ScheduledJob> {
-  await confirmedHa(context, call);
-  return await changeSchedule(context, call, {
+  await ha.confirmedFor(call);
+  return await changeSchedule(ha.node, call, {
     type: "cancel",
     id,
     atMs: Date.now(),
   });
 }
 
-async function confirmedHa(
-  context: NodeContext,
-  call: RouteCall,
-): Promise<HighAvailability> {
-  const ha = requireHaForChange(context, call);
-  await ha.confirm();
-  return ha;
-}
-
 async function changeSchedule(
-  context: NodeContext,
+  node: LocalNode,
   call: RouteCall,
   command: ScheduleCommand,
 ): Promise<ScheduledJob> {
-  const data = new TextEncoder().encode(JSON.stringify(command));
-  const bytes = await proposeForCall(context, call, "schedule", data);
-  const result: ScheduleResult = JSON.parse(new TextDecoder().decode(bytes));
+  const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
   if (result.kind === "done") return result.job;
   throw new Problem(result.kind, result.why);
 }
 
-function primaryIds(ha: HighAvailability): number[] {
+function primaryIds(ha: Ha): number[] {
   const primary = currentPrimary(ha.state());
   return primary ? [primary.id] : [];
 }
 
 /** Throws what is wrong with a job today. Returns the members whose sessions it would end. */
 function checkJob(
-  context: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
   action: JobAction,
   atMs: number | null,
 ): number[] {
@@ -639,7 +615,7 @@ function checkJob(
       }`,
     );
   }
-  refuse(whyNoNewJob(context.machine.schedule(), atMs));
+  refuse(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
   if (action.kind === "switchover") {
     checkSwitchover(ha, action.target, action.from ?? undefined);
     return primaryIds(ha);
@@ -695,16 +671,21 @@ export function jobToJson(
 
 /** Returns the primary that a drill would crash, or throws why there can be none now. */
 function drillTarget(
-  context: NodeContext,
-  ha: HighAvailability,
+  ha: Ha,
 ): ReturnType<typeof checkDrill> {
-  const why = whyNoNewJob(context.machine.schedule(), null);
+  const why = whyNoNewJob(ha.node.state(SCHEDULE), null);
   if (why !== null) throw new Problem("conflict", why);
   return checkDrill(ha);
 }
 
 /** The route of a rehearsed failover. */
-function drillRoute(context: NodeContext): Route {
+function drillRoute(shared: Ha): Route {
+  const crash = new Question(
+    shared.node,
+    "crash",
+    (epoch: number) => crashForDrill(shared, shared.requireQueryable(), epoch),
+    CRASH,
+  );
   return defineRoute({
     method: "POST",
     path: "/v1/drill",
@@ -714,11 +695,10 @@ function drillRoute(context: NodeContext): Route {
     body: EMPTY_BODY,
     answers: jsonAnswers(DRILL_RESPONSE),
     handle: async (_input, call) => {
-      const ha = requireHaForChange(context, call);
-      await ha.confirm();
-      const { id, epoch } = drillTarget(context, ha);
-      await beginCall(createPartProposer(context.raft), call.end);
-      const lsn = await context.askMember(id, "crash", { epoch });
+      const ha = await shared.confirmedFor(call);
+      const { id, epoch } = drillTarget(ha);
+      await shared.node.internal.beginCall(call.end);
+      const lsn = await crash.ask(id, epoch);
       const { record, ...next } = await waitForEpochAfter(ha, epoch);
       return respondWith(DRILL_RESPONSE, {
         ...next,

@@ -1,3 +1,5 @@
+import { valuePart } from "../platform/state/machine.ts";
+
 /** A switchover or a rolling restart. */
 export type JobAction =
   | {
@@ -71,7 +73,7 @@ const MAX_ACTIVE_JOBS = 20;
 const MAX_ENDED_JOBS = 20;
 
 /** Whether a job waits or runs. */
-function isActiveJob({ state }: Pick<JobProgress, "state">): boolean {
+export function isActiveJob({ state }: Pick<JobProgress, "state">): boolean {
   return state === "waiting" || state === "running";
 }
 
@@ -164,3 +166,18 @@ function changeJob(
     job: { ...next, state: "cancelled", text, sinceMs: command.atMs },
   };
 }
+
+/** The scheduled and running jobs, and the last that ended. */
+export const SCHEDULE = valuePart<
+  readonly ScheduledJob[],
+  ScheduleCommand,
+  ScheduleResult
+>({
+  id: 9,
+  name: "schedule",
+  empty: [],
+  apply: (former, command, { index }) => {
+    const { jobs, result } = applySchedule(former, command, index);
+    return { state: jobs, result };
+  },
+});

@@ -1,22 +1,11 @@
 import { assertEquals } from "@std/assert";
-import { encodePartOperation } from "../platform/state/envelope.ts";
-import {
-  createNodeMachine,
-  type NodeMachine,
-} from "../platform/state/machine.ts";
-import type { ScheduleCommand } from "./schedule.ts";
+import { applyTo } from "../../tests/kits/server/node_kit.ts";
+import { STATE_PARTS } from "../node.ts";
+import { NodeMachine } from "../platform/state/machine.ts";
+import { SCHEDULE, type ScheduleCommand } from "./schedule.ts";
 
 function apply(machine: NodeMachine, command: ScheduleCommand): string {
-  const data = encodePartOperation({
-    part: "schedule",
-    once: null,
-    data: new TextEncoder().encode(JSON.stringify(command)),
-  });
-  const result = machine.applyOperation(
-    { kind: "custom", data },
-    machine.getLastAppliedIndex() + 1,
-  );
-  return JSON.parse(new TextDecoder().decode(result)).kind;
+  return applyTo(machine, SCHEDULE, command).kind;
 }
 
 function add(atMs: number | null): ScheduleCommand {
@@ -45,7 +34,7 @@ Deno.test("of two requests that race for a job, the second is refused", () => {
       add(null),
     ], [add(null), add(null)]]
   ) {
-    const machine = createNodeMachine();
+    const machine = new NodeMachine(STATE_PARTS);
     assertEquals([add(5), ...pair].map((one) => apply(machine, one)), [
       "done",
       "done",
@@ -55,7 +44,7 @@ Deno.test("of two requests that race for a job, the second is refused", () => {
 });
 
 Deno.test("the schedule is bounded, forgets no waiting job, and survives a snapshot", () => {
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(STATE_PARTS);
   for (let atMs = 1; atMs < 100; atMs++) {
     apply(machine, add(atMs));
     if (atMs > 1 && atMs < 50) {
@@ -66,11 +55,14 @@ Deno.test("the schedule is bounded, forgets no waiting job, and survives a snaps
       });
     }
   }
-  assertEquals([machine.schedule().length, machine.schedule()[0]?.id], [40, 1]);
-  const copy = createNodeMachine();
+  assertEquals([machine.get(SCHEDULE).length, machine.get(SCHEDULE)[0]?.id], [
+    40,
+    1,
+  ]);
+  const copy = new NodeMachine(STATE_PARTS);
   const index = machine.getLastAppliedIndex();
   const restore = copy.restoreFromSnapshot(index);
   for (const piece of machine.createSnapshot(index)) restore.piece(piece);
   restore.done();
-  assertEquals(copy.schedule(), machine.schedule());
+  assertEquals(copy.get(SCHEDULE), machine.get(SCHEDULE));
 });

@@ -1,6 +1,6 @@
 import * as v from "valibot";
-import { BACKUP_HEALTH_SCHEMA } from "../backup/schemas.ts";
 import {
+  type CHANGE_RESPONSE,
   described,
   type JsonOf,
   responseSchema,
@@ -175,6 +175,11 @@ const SERVICE_SCHEMA = described(
   "What clients get now; null in a cluster without PostgreSQL",
 );
 
+export const BACKUP_HEALTH_SCHEMA = described(
+  v.nullable(v.object({ text: v.string(), problems: v.array(v.string()) })),
+  "How far backups protect the cluster; null if no member has a backup target",
+);
+
 export const CLUSTER_RESPONSE = responseSchema(
   "The cluster as this node sees it",
   {
@@ -278,18 +283,6 @@ export const MEMBER_TASK_RESPONSE = responseSchema(
   { id: UINT, kind: TASK_KIND, order: UINT },
 );
 
-export const CHANGE_RESPONSE = responseSchema("The state of the change", {
-  id: v.string(),
-  state: v.picklist([
-    "unknown",
-    "committed",
-    "begun",
-    "refused",
-    "cancelled",
-    "over",
-  ]),
-  why: described(v.optional(v.string()), "The reason for a refusal"),
-});
 /** The outcome of a change. */
 export type ChangeJson = JsonOf<typeof CHANGE_RESPONSE>;
 
@@ -498,37 +491,6 @@ export const CONFIG_VERSIONS_RESPONSE = responseSchema(
   },
 );
 
-const TOKEN = v.object({
-  name: v.string(),
-  right: v.picklist(["read", "operate", "administer", "keys", "route"]),
-  prefix: described(
-    v.string(),
-    "With the right keys, what every key must begin with",
-  ),
-  created_at_ms: v.number(),
-  expires_at_ms: described(
-    v.nullable(v.number()),
-    "Null if the token never expires",
-  ),
-});
-/** A named token, without its secret. */
-export type TokenJson = JsonOf<typeof TOKEN>;
-
-export const TOKEN_CREATED_RESPONSE = responseSchema(
-  "The token, which is shown only once",
-  { ...TOKEN.entries, token: v.string() },
-);
-
-export const TOKENS_RESPONSE = responseSchema(
-  "All tokens, including expired ones, without their secrets",
-  { tokens: v.array(TOKEN) },
-);
-
-export const TOKEN_REVOKED_RESPONSE = responseSchema("The token is revoked", {
-  name: v.string(),
-  revoked: v.boolean(),
-});
-
 export const JOB_RESPONSE = responseSchema(
   "A switchover or rolling restart that the leader carries out",
   {
@@ -559,6 +521,18 @@ export const DRY_RUN_RESPONSE = responseSchema(
     nodes: described(
       v.array(UINT),
       "The members whose sessions would end, in order",
+    ),
+  },
+);
+
+export const DRILL_RESPONSE = responseSchema(
+  "The failover that followed the crash",
+  {
+    ...NEW_PRIMARY_RESPONSE.entries,
+    crashed: UINT,
+    acknowledged_lsn: described(
+      v.string(),
+      "A commit that was acknowledged just before the crash",
     ),
   },
 );

@@ -1,7 +1,7 @@
 import { messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { type Instance, InstanceError } from "../../pg/instance/mod.ts";
+import type { InspectQuery } from "../ha/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { InspectQuery } from "./connection.ts";
 import type { DatabasesJson, UsersJson } from "./schemas.ts";
 
 const MAX_ROWS = 5000;

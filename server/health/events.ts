@@ -10,13 +10,18 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
+import type { Ha } from "../ha/ha.ts";
 import { tagsToJson } from "../ha/responses.ts";
-import type { Node } from "../node.ts";
+import { CLUSTER } from "../ha/state.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import type {
   EventDraft,
   EventJournal,
 } from "../platform/observe/event_journal.ts";
-import type { RaftTimingSettings } from "../platform/state/raft_timing.ts";
+import {
+  RAFT_TIMING,
+  type RaftTimingSettings,
+} from "../platform/state/parts.ts";
 
 /** The poll interval for changes without a notification, such as an agent that went silent. */
 const POLL_INTERVAL_MS = 500;
@@ -153,21 +158,20 @@ function changedPostgres(
 }
 
 /** Creates the recorder that writes state changes to the node's journal. The caller polls it. */
-export function createNodeEventRecorder(node: Node): EventRecorder {
+export function createNodeEventRecorder({ node, reports }: Ha): EventRecorder {
   const { raft, machine } = node;
   const recorder = createEventRecorder(node.journal, {
     stage: () => node.stage,
     waitingFor: () => node.waitingFor,
-    isDiskFull: () => node.diskFull,
+    isDiskFull: () => node.isDiskFull,
     leadership: () => node.raftRuns ? raft.leadership() : null,
     members: () => raft.status().members,
-    cluster: () => machine.cluster(),
-    settings: () => machine.settings(),
+    cluster: () => machine.get(CLUSTER),
+    settings: () => machine.get(RAFT_TIMING),
     postgres(id): ObservedPostgres | null {
-      const watch = node.ha?.reports;
-      const report = watch?.report(id);
-      if (!watch || !report) return null;
-      if (!watch.isLost(id)) return report;
+      const report = reports.report(id);
+      if (!report) return null;
+      if (!reports.isLost(id)) return report;
       const trouble = "Its agent does not answer";
       return { role: "none", state: "stopped", trouble };
     },
@@ -184,7 +188,7 @@ export function createNodeEventRecorder(node: Node): EventRecorder {
 
 /** A linearizable read proves that all entries committed before it are applied. */
 function createCatchUpCheck(
-  node: Node,
+  node: LocalNode,
   recorder: EventRecorder,
 ): () => void {
   let state: "behind" | "asking" | "caught up" = "behind";
@@ -205,15 +209,17 @@ function createCatchUpCheck(
 }
 
 /** Polls for state changes until the node stops. */
-export function startEventPolling(node: Node, recorder: EventRecorder): void {
+export function startEventPolling(
+  node: LocalNode,
+  recorder: EventRecorder,
+): void {
   const look = (): void => {
     recorder.observe();
     recorder.observePostgres();
   };
   look();
   const timer = every(systemClock(), POLL_INTERVAL_MS, look);
-  const { signal } = node.stopping;
-  signal.addEventListener("abort", timer.cancel, { once: true });
+  node.signal.addEventListener("abort", timer.cancel, { once: true });
 }
 
 /** How events and log lines name a Raft role. */

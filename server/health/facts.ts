@@ -1,10 +1,10 @@
 import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName, type NamedHbaRule } from "../../pg/cluster/mod.ts";
+import type { InspectQuery } from "../ha/inspect.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import type { RouterJson } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
-import type { InspectQuery } from "./connection.ts";
 import type { DiskUsage } from "./resources.ts";
 import type { DiagnosisJson, SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";

@@ -1,37 +1,53 @@
 import { join } from "node:path";
 import {
+  formatHostPort,
+  type HostPort,
   isLoopback,
   messageOf,
   openFileLimit,
   present,
+  probePort,
   shareResult,
   systemClock,
+  withDeadline,
 } from "../../base/mod.ts";
-import { type Node, servingInstance } from "../node.ts";
+import type { Ha } from "../ha/ha.ts";
+import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
+import type { BootstrapPeer } from "../members/bootstrap_decision.ts";
+import type { Members } from "../members/members.ts";
 import {
   configValue,
   type NodeConfig,
 } from "../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import { parseCertificates } from "../platform/http/tls_files.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { routerToJson } from "../router/routes.ts";
-import { type InspectQuery, jsonQueryOf } from "./connection.ts";
+import type { Routing } from "../router/service.ts";
 import {
   type CommitCounters,
   commitRateBetween,
   type DatabaseFacts,
+  type LinkFacts,
   type MachineFacts,
+  type MemberFacts,
   type MemberVitals,
   queryServerLoad,
   querySlots,
   type ServerLoad,
 } from "./facts.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
-import { type DiskUsage, MEASURE_TIMEOUT_MS } from "./resources.ts";
+import {
+  type DiskUsage,
+  MEASURE_TIMEOUT_MS,
+  type ResourceMeter,
+} from "./resources.ts";
 
 const TLS_SECTIONS = ["raft", "api", "postgresql"] as const;
 /** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
+
+const PROBE_TIMEOUT_MS = 2000;
 
 const SUPERUSER = "postgresql.superuser";
 
@@ -141,7 +157,8 @@ interface ServerVitals {
 
 /** Measures this node's disks and certificates. */
 export async function measureMachine(
-  { config, resources, credentials: { certificates } }: Node,
+  { config, credentials: { certificates } }: LocalNode,
+  resources: ResourceMeter,
 ): Promise<MachineFacts> {
   await resources.refreshFiles();
   return await gatherMachineFacts(config, resources.disks(), {
@@ -153,10 +170,10 @@ export async function measureMachine(
 
 /** Uses a connection that stays open, and asks nothing during a takeover. */
 async function measureServer(
-  node: Node,
+  ha: Ha,
   slowQuery: InspectQuery,
 ): Promise<ServerVitals | null> {
-  const instance = servingInstance(node);
+  const instance = ha.servingInstance();
   if (instance === null) return null;
   const query = jsonQueryOf((text, params) =>
     instance.query(text, params, {
@@ -189,24 +206,28 @@ function withKnownFlushTimes(
  * @param slowQuery Runs a query on a connection of its own.
  */
 export function createVitalsMeter(
-  node: Node,
-  slowQuery: InspectQuery,
+  routing: Routing,
+  resources: ResourceMeter,
 ): () => Promise<MemberVitals> {
+  const { ha } = routing;
+  const { node } = ha;
+  const slowQuery: InspectQuery = (...asked) =>
+    ha.inspect((query) => query(...asked));
   let server: ServerVitals | null = null;
   let counters: CommitCounters | null = null;
   return shareResult(async () => {
     const [machine, router] = await Promise.all([
-      measureMachine(node),
-      node.router?.stats().then(routerToJson, () => null),
+      measureMachine(node, resources),
+      routing.router?.stats().then(routerToJson, () => null),
     ]);
-    const { measured, databaseError } = await measureServer(node, slowQuery)
+    const { measured, databaseError } = await measureServer(ha, slowQuery)
       .then(
         (measured) => ({ measured, databaseError: null }),
         (error) => ({ measured: null, databaseError: messageOf(error) }),
       );
     server = withKnownFlushTimes(measured, server);
     const { database = null, load = null } = server ?? {};
-    const [before, probe] = [counters, node.ha?.probeTotals()];
+    const [before, probe] = [counters, ha.agent.probeTotals()];
     counters = load && probe
       ? { atMs: CLOCK.nowMs(), nextXid: load.nextXid, probe }
       : null;
@@ -228,4 +249,62 @@ export function createVitalsMeter(
         : null,
     };
   }, { nowMs: () => CLOCK.nowMs(), forMs: SHARED_MS });
+}
+
+/** Gathers all that the doctor checks of this member. */
+export async function gatherFacts(
+  members: Members,
+  resources: ResourceMeter,
+): Promise<MemberFacts> {
+  const { ha, node } = members;
+  const [links, database, machine] = await Promise.all([
+    Promise.all(
+      node.otherMembers().flatMap((peer) => {
+        const postgres = ha.local && ha.state().members.get(peer.id);
+        return [
+          probeRaft(members, peer),
+          ...postgres ? [probePostgres(peer.id, postgres)] : [],
+        ];
+      }),
+    ),
+    Promise.resolve(ha.local && ha.inspect(queryDatabaseFacts)).then(
+      (database) => ({ database, databaseError: null }),
+      (error) => ({ database: null, databaseError: messageOf(error) }),
+    ),
+    measureMachine(node, resources),
+  ]);
+  return { version: node.version, ...machine, links, ...database };
+}
+
+/** Every version answers this call, and only after both sides have authenticated. */
+async function probeRaft(
+  members: Members,
+  peer: BootstrapPeer,
+): Promise<LinkFacts> {
+  const link = { to: peer.id, port: "Raft", address: peer.address } as const;
+  const sentMs = CLOCK.nowMs();
+  try {
+    const { nowMs } = await members.queryBootstrap(peer);
+    if (nowMs === undefined) return { ...link, error: null };
+    const roundTripMs = Math.ceil(CLOCK.nowMs() - sentMs);
+    return {
+      ...link,
+      error: null,
+      clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs },
+    };
+  } catch (error) {
+    return { ...link, error: messageOf(error) };
+  }
+}
+
+async function probePostgres(to: number, place: HostPort): Promise<LinkFacts> {
+  const state = await withDeadline(
+    CLOCK,
+    PROBE_TIMEOUT_MS,
+    undefined,
+    (signal) => probePort(place, signal),
+  );
+  const why = state.kind === "unknown" ? state.why : "connection refused";
+  const error = state.kind === "listening" ? null : why;
+  return { to, port: "PostgreSQL", address: formatHostPort(place), error };
 }

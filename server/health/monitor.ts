@@ -1,7 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
+import type { Question } from "../platform/peers/question.ts";
 import type { MemberVitals } from "./facts.ts";
-import type { AskMember } from "./questions.ts";
 import type { ChartSampleJson, TroubleJson } from "./schemas.ts";
 import {
   bytesBehind,
@@ -20,6 +20,12 @@ export const CHART_INTERVAL_MS = 5000;
 const KEPT_MS = 3_600_000;
 const MAX_SAMPLES = KEPT_MS / CHART_INTERVAL_MS;
 
+interface MonitorQuestions {
+  readonly vitals: Pick<Question<null, MemberVitals>, "ask">;
+  /** A node that has just started has none of the last hour. */
+  readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
+}
+
 /** A node's memory of its cluster. Every node keeps one for all members, so a dead primary takes nothing with it. */
 export interface ClusterMonitor {
   /**
@@ -30,7 +36,7 @@ export interface ClusterMonitor {
    * @param cluster Returns the cluster as it is when they have answered.
    */
   measure(
-    ask: AskMember,
+    ask: MonitorQuestions,
     reachable: readonly number[],
     cluster: () => ClusterJson,
   ): Promise<void>;
@@ -52,8 +58,11 @@ interface KnownMember extends Measurement {
   readonly wholeAtMs: number;
 }
 
-function measureMember(ask: AskMember, id: number): Promise<Measurement> {
-  return ask(id, "vitals", null).then(
+function measureMember(
+  ask: MonitorQuestions,
+  id: number,
+): Promise<Measurement> {
+  return ask.vitals.ask(id, null).then(
     (vitals) => ({ vitals, failure: vitals.facts.databaseError }),
     (error) => ({ vitals: null, failure: messageOf(error) }),
   );
@@ -127,7 +136,7 @@ export function createClusterMonitor(wallMs: () => number): ClusterMonitor {
       if (hasPast || vitals.size < 2) return;
       hasPast = true;
       const all = await Promise.all(
-        reachable.map((id) => ask(id, "samples", null).catch(() => [])),
+        reachable.map((id) => ask.samples.ask(id, null).catch(() => [])),
       );
       const [longest = []] = all.sort((a, b) => b.length - a.length);
       samples = appendSamples(longest, samples);

@@ -8,23 +8,27 @@ import { commitRateBetween } from "./facts.ts";
 import {
   CHART_INTERVAL_MS,
   chartSampleOf,
+  type ClusterMonitor,
   createClusterMonitor,
 } from "./monitor.ts";
-import type { AskMember } from "./questions.ts";
 import type { ChartSampleJson } from "./schemas.ts";
 
 const HEALTHY = situationWith();
 
+type Questions = Parameters<ClusterMonitor["measure"]>[0];
+
 /** Node 3 does not answer, and node 2 has these samples. */
-function askerOf(past: readonly ChartSampleJson[]): AskMember {
-  return ((id, question) =>
-    id === 3 ? Promise.reject(new Error("Gone")) : Promise.resolve(
-      question === "vitals"
-        ? present(HEALTHY.vitals.get(id), "vitals")
-        : id === 2
-        ? past
-        : [],
-    )) as AskMember;
+function askerOf(past: readonly ChartSampleJson[]): Questions {
+  const by = <T>(answer: (id: number) => T) => ({
+    ask: (id: number) =>
+      id === 3
+        ? Promise.reject(new Error("Gone"))
+        : Promise.resolve(answer(id)),
+  });
+  return {
+    vitals: by((id) => present(HEALTHY.vitals.get(id), "vitals")),
+    samples: by((id) => id === 2 ? past : []),
+  };
 }
 
 Deno.test("a commit's latency is its local time and the wait for the fastest standbys of the rule", () => {
@@ -117,8 +121,9 @@ Deno.test("a trouble keeps its time while its numbers change or a measurement is
 Deno.test("a member that stops answering keeps its last measurement for a while, and is then named", async () => {
   let nowMs = 0;
   const monitor = createClusterMonitor(() => nowMs);
-  const failing: AskMember = () => Promise.reject(new Error("Stuck"));
-  const after = async (seconds: number, ask: AskMember): Promise<unknown[]> => {
+  const stuck = { ask: () => Promise.reject(new Error("Stuck")) };
+  const failing = { vitals: stuck, samples: stuck };
+  const after = async (seconds: number, ask: Questions): Promise<unknown[]> => {
     nowMs = seconds * 1000;
     await monitor.measure(ask, [1], () => HEALTHY.cluster);
     const { vitals, unmeasured } = monitor.measurements();

@@ -7,12 +7,11 @@ import {
   type Timer,
 } from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
+import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson } from "../backup/routes.ts";
-import { type NodeContext, requireHa, requireMember } from "../context.ts";
 import { countFailoverCandidates, historyToJson } from "../ha/responses.ts";
 import { jobToJson } from "../ha/routes.ts";
-import { clusterToJson, reachableMembers } from "../ha/status.ts";
-import { memberOrigins } from "../page/routes.ts";
+import { SCHEDULE } from "../ha/schedule.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -22,8 +21,11 @@ import {
 import { Problem, type Right } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { MemberVitals } from "./facts.ts";
+import type { Health } from "./health.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
 import {
   CHARTS_RESPONSE,
@@ -31,6 +33,7 @@ import {
   OVERVIEW_RESPONSE,
   type OverviewJson,
 } from "./schemas.ts";
+import { clusterToJson } from "./status.ts";
 import {
   isMemberSilent,
   type Situation,
@@ -48,8 +51,11 @@ const GATHER_MS = 100;
 const STREAM_LIFE_MS = 60_000;
 
 /** The routes that the page's first screen reads. */
-export function overviewRoutes(context: NodeContext): Route[] {
-  const follow = createOverviewStreams(context, () => overviewToJson(context));
+export function overviewRoutes(health: Health): Route[] {
+  const follow = createOverviewStreams(
+    health.node,
+    () => overviewToJson(health),
+  );
   return [
     defineRoute({
       method: "GET",
@@ -68,7 +74,7 @@ export function overviewRoutes(context: NodeContext): Route[] {
           ? follow(right, request.signal)
           : respondWith(OVERVIEW_RESPONSE, {
             right,
-            ...overviewToJson(context),
+            ...overviewToJson(health),
           });
       },
     }),
@@ -79,26 +85,28 @@ export function overviewRoutes(context: NodeContext): Route[] {
       summary: "Writes, commit latency, lag and sessions of the last hour",
       answers: jsonAnswers(CHARTS_RESPONSE),
       handle: () =>
-        respondWith(CHARTS_RESPONSE, { samples: context.monitor.samples() }),
+        respondWith(CHARTS_RESPONSE, { samples: health.monitor.samples() }),
     }),
   ];
 }
 
 /** Measures the cluster until the node stops, also while no page is open: the charts and the times of troubles need it. */
-export async function monitorCluster(context: NodeContext): Promise<void> {
-  const { monitor, askMember, stopSignal } = context;
-  const clock = systemClock();
+export async function monitorCluster(health: Health): Promise<void> {
+  const { monitor, questions, ha, node } = health;
+  const { clock, signal } = node;
   while (true) {
     const delayMs = delayToNextTick(clock.nowMs(), CHART_INTERVAL_MS);
-    await pause(clock, delayMs, stopSignal);
-    if (stopSignal.aborted) return;
+    await pause(clock, delayMs, signal);
+    if (signal.aborted) return;
     try {
       await monitor.measure(
-        askMember,
-        reachableMembers(context),
-        () => clusterToJson(context),
+        questions,
+        node.status().members.filter((one) => node.isReachable(one)).map((
+          { id },
+        ) => id),
+        () => clusterToJson(ha),
       );
-      monitor.troubles(situationOf(context));
+      monitor.troubles(situationOf(health));
     } catch (error) {
       // All nodes judge the same answers, so an error here must not end them.
       LOG.debug("The cluster was not measured", { reason: messageOf(error) });
@@ -107,19 +115,18 @@ export async function monitorCluster(context: NodeContext): Promise<void> {
 }
 
 /** Throws on a node that is starting or was removed: it does not know how the cluster is. */
-function situationOf(context: NodeContext): Situation {
-  requireMember(context);
-  const ha = requireHa(context);
-  const { machine, monitor } = context;
-  const { archive } = machine.archive();
+function situationOf(health: Health): Situation {
+  const { ha, monitor, node: { machine } } = health;
+  ha.node.requireMember();
+  const { archive } = machine.get(ARCHIVE);
   const backupJob = archive && activeBackupJob(archive);
   return {
     nowMs: Date.now(),
-    cluster: clusterToJson(context),
+    cluster: clusterToJson(health.ha),
     ...monitor.measurements(),
     changes: historyToJson(ha).history.toReversed(),
     candidates: countFailoverCandidates(ha),
-    jobs: machine.schedule().map(jobToJson),
+    jobs: machine.get(SCHEDULE).map(jobToJson),
     backupJob: backupJob ? backupJobToJson(backupJob) : null,
   };
 }
@@ -147,34 +154,32 @@ function vitalsToJson(
   };
 }
 
-function overviewToJson(context: NodeContext): Omit<OverviewJson, "right"> {
-  const { machine, monitor } = context;
-  const situation = situationOf(context);
+function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
+  const { node: { machine }, monitor } = health;
+  const situation = situationOf(health);
   const { cluster, vitals, nowMs } = situation;
   const troubles = monitor.troubles(situation);
   return {
-    node: context.id,
+    node: health.node.id,
     at_ms: nowMs,
     summary: summarizeCluster(cluster, troubles),
     troubles,
     cluster,
     members: cluster.members.map((member) => ({
       id: member.id,
-      version: machine.members().get(member.id)?.version ?? "",
+      version: machine.get(MEMBER_TABLE).get(member.id)?.version ?? "",
       answers: !isMemberSilent(member),
       ...vitalsToJson(vitals.get(member.id)),
     })),
-    origins: memberOrigins(context),
+    origins: health.node.memberOrigins(),
     change: situation.changes.at(-1) ?? null,
     sample: monitor.samples().at(-1) ?? null,
   };
 }
 
-type StreamContext = Pick<NodeContext, "journal" | "stopSignal">;
-
 /** Tells all streams when the overview may have changed. It has timers only while somebody listens. */
 function watchForNews(
-  { journal, stopSignal }: StreamContext,
+  { journal, signal }: Pick<LocalNode, "journal" | "signal">,
   tell: () => void,
 ): () => void {
   const clock = systemClock();
@@ -186,12 +191,12 @@ function watchForNews(
       tell();
     });
   });
-  stopSignal.addEventListener("abort", tell);
+  signal.addEventListener("abort", tell);
   return () => {
     ticking.cancel();
     gathering?.cancel();
     unsubscribe();
-    stopSignal.removeEventListener("abort", tell);
+    signal.removeEventListener("abort", tell);
   };
 }
 
@@ -200,7 +205,7 @@ function watchForNews(
  * rendering. A slow client skips lines.
  */
 export function createOverviewStreams(
-  context: StreamContext,
+  node: Pick<LocalNode, "journal" | "signal">,
   render: () => object,
 ): (right: Right, signal: AbortSignal) => RouteResponse {
   const listeners = new Set<() => void>();
@@ -238,13 +243,13 @@ export function createOverviewStreams(
       first: sent,
       keepAlive: () => null,
       next: (end) => {
-        const isOver = context.stopSignal.aborted || performance.now() > endMs;
+        const isOver = node.signal.aborted || performance.now() > endMs;
         const line = isOver ? null : lineOrNull(right);
         if (line === null) end();
         return line === null || line === sent ? [] : [sent = line];
       },
       subscribe: ({ changed }) => {
-        if (listeners.size === 0) stopWatching = watchForNews(context, tell);
+        if (listeners.size === 0) stopWatching = watchForNews(node, tell);
         listeners.add(changed);
         return () => {
           listeners.delete(changed);

@@ -2,16 +2,15 @@ import * as v from "valibot";
 import { shareResult } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import { type NodeContext, requireHaForChange } from "../context.ts";
 import { isPostgresRunning } from "../ha/agent_reports.ts";
+import type { Ha } from "../ha/ha.ts";
 import {
   explainToJson,
   historyToJson,
   primaryToJson,
   whyPrimaryRefusesLogins,
 } from "../ha/responses.ts";
-import type { ClusterJson, MemberJson } from "../ha/schemas.ts";
-import { clusterToJson } from "../ha/status.ts";
+import type { ClusterJson } from "../ha/schemas.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -38,18 +37,14 @@ import {
   LIVE_RESPONSE,
   READY_RESPONSE,
 } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { MAX_AUDIT_ENTRIES } from "../platform/observe/audit.ts";
-import { METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
-import {
-  askEachMember,
-  type GatheredAnswers,
-} from "../platform/peers/ask_members.ts";
-import { beginCall, createPartProposer } from "../platform/state/propose.ts";
+import type { GatheredAnswers } from "../platform/peers/question.ts";
 import { backendKeysOf } from "../router/loop/messages.ts";
-import { askMoveRisks, askRouters } from "../router/routes.ts";
 import type { CatalogChange } from "./catalog.ts";
 import { diagnoseCluster } from "./doctor.ts";
 import type { ClusterFacts, MemberFacts } from "./facts.ts";
+import type { Health } from "./health.ts";
 import { redactConfig, redactDeeply, redactServerLog } from "./logs.ts";
 import {
   AUDIT_RESPONSE,
@@ -65,6 +60,7 @@ import {
   SLOTS_RESPONSE,
   USERS_RESPONSE,
 } from "./schemas.ts";
+import { clusterToJson } from "./status.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
@@ -84,10 +80,9 @@ const MAX_NAME_BYTES = 63;
 const NAME = v.pipe(v.string(), v.nonEmpty());
 const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
 
-/** The liveness, readiness, health and metrics routes. */
+/** The routes that say how a node and its cluster are, and look into any member. */
 export function healthRoutes(
-  context: NodeContext,
-  renderMetrics: (call: RouteCall) => Promise<string>,
+  health: Health,
 ): Route[] {
   return [
     ...["/livez", "/liveness"].map((path): Route => ({
@@ -104,7 +99,7 @@ export function healthRoutes(
       access: "open",
       summary: "Whether the node can serve",
       answers: jsonAnswers(READY_RESPONSE, [200, 503]),
-      handle: () => ready(context),
+      handle: () => ready(health),
     },
     defineRoute({
       method: "GET",
@@ -118,34 +113,23 @@ export function healthRoutes(
         ),
       },
       answers: jsonAnswers(HEALTH_RESPONSE, [200, 503]),
-      handle: ({ query }) => health(context, query.exclude),
+      handle: ({ query }) => etcdHealth(health, query.exclude),
     }),
-    ...["/metrics", "/prometheus"].map((path): Route => ({
-      method: "GET",
-      path,
-      access: context.metricsNeedToken ? "read" : "open",
-      summary: "Metrics for Prometheus",
-      answers: {
-        200: {
-          summary: "Metrics in Prometheus's text format",
-          contentType: METRICS_CONTENT_TYPE,
-          schema: null,
-        },
-      },
-      handle: async (call) => metrics(await renderMetrics(call)),
-    })),
+    ...doctorRoutes(health),
+    ...inspectRoutes(health),
+    ...catalogRoutes(health),
   ];
 }
 
-function ready(context: NodeContext): RouteResponse {
+function ready(health: Health): RouteResponse {
   // A load balancer would otherwise send no readers to the standby that this node offers them.
-  const offersStandby = !context.isStopping() &&
-    context.attachedRouters()?.source.routes().table.lastResort;
+  const offersStandby = !health.node.signal.aborted &&
+    health.routing.attached?.source.routes().table.lastResort;
   if (offersStandby) return respondWith(READY_RESPONSE, { ready: true });
-  const reason = notReadyReason(context) ?? postgresNotReadyReason(
-    context.kind === "witness"
+  const reason = notReadyReason(health.node) ?? postgresNotReadyReason(
+    health.node.kind === "witness"
       ? null
-      : context.ha()?.reports.report(context.id) ?? "not started",
+      : health.ha.reports.report(health.node.id) ?? "not started",
   );
   return reason === null
     ? respondWith(READY_RESPONSE, { ready: true })
@@ -153,14 +137,14 @@ function ready(context: NodeContext): RouteResponse {
 }
 
 /** Why the node can't serve, in words; null when it can. */
-export function notReadyReason(context: NodeContext): string | null {
-  if (context.isStopping()) return "The node is stopping";
-  const stage = context.stage();
+export function notReadyReason(node: LocalNode): string | null {
+  if (node.signal.aborted) return "The node is stopping";
+  const stage = node.stage;
   if (stage === "removed") return "The node was removed from the cluster";
   if (stage !== "running") {
-    return context.waitingFor() ?? `The node is ${stage}`;
+    return node.waitingFor ?? `The node is ${stage}`;
   }
-  const { leaderId, commitIndex, appliedIndex } = context.raft.status();
+  const { leaderId, commitIndex, appliedIndex } = node.raft.status();
   if (leaderId === 0) return "No leader is known";
   const lag = commitIndex - appliedIndex;
   return lag <= READY_LAG_ENTRIES
@@ -199,33 +183,28 @@ export function postgresNotReadyReason(
 
 /** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
 export function unhealthyReason(
-  context: NodeContext,
+  ha: Ha,
   exclude = "",
 ): string | null {
-  const ha = context.ha();
-  const isLockedOut = ha !== null && whyPrimaryRefusesLogins(ha) !== null;
-  const reason = notReadyReason(context) ?? (isLockedOut ? NO_LOGINS : null);
+  const isLockedOut = whyPrimaryRefusesLogins(ha) !== null;
+  const reason = notReadyReason(ha.node) ?? (isLockedOut ? NO_LOGINS : null);
   if (
-    reason !== null || context.kind === "witness" || exclude === "postgresql"
+    reason !== null || ha.node.kind === "witness" || exclude === "postgresql"
   ) return reason;
-  return isPostgresRunning(ha?.reports.report(context.id) ?? null)
+  return isPostgresRunning(ha.reports.report(ha.node.id) ?? null)
     ? null
     : "PostgreSQL does not run; pgraft ctl status says more";
 }
 
-function health(context: NodeContext, exclude: string): RouteResponse {
-  const reason = unhealthyReason(context, exclude);
+function etcdHealth(health: Health, exclude: string): RouteResponse {
+  const reason = unhealthyReason(health.ha, exclude);
   return reason === null
     ? respondWith(HEALTH_RESPONSE, { health: "true", reason: "" })
     : respondWith(HEALTH_RESPONSE, { health: "false", reason }, 503);
 }
 
-function metrics(text: string): RouteResponse {
-  return { status: 200, contentType: METRICS_CONTENT_TYPE, text };
-}
-
 /** The routes that examine the whole cluster. Neither needs a majority. */
-export function doctorRoutes(context: NodeContext): Route[] {
+function doctorRoutes(health: Health): Route[] {
   return [
     defineRoute({
       method: "GET",
@@ -234,15 +213,17 @@ export function doctorRoutes(context: NodeContext): Route[] {
       summary: "Check all members for what will cause trouble later",
       answers: jsonAnswers(DOCTOR_RESPONSE),
       handle: async () => {
-        const cluster = clusterToJson(context);
-        const facts = await askEachMember(
+        const cluster = clusterToJson(health.ha);
+        const facts = await health.questions.facts.askEach(
           cluster.members,
-          (id) => context.askMember(id, "facts", null),
+          null,
         );
-        const risks = await askMoveRisks(context).catch(() => undefined);
+        const risks = await health.routing.askMoveRisks().catch(() =>
+          undefined
+        );
         return respondWith(
           DOCTOR_RESPONSE,
-          diagnoseCluster({ ...factsOf(context, cluster, facts), risks }),
+          diagnoseCluster({ ...factsOf(health.ha, cluster, facts), risks }),
         );
       },
     }),
@@ -262,19 +243,18 @@ export function doctorRoutes(context: NodeContext): Route[] {
       handle: async ({ query }) =>
         respondWith(
           BUG_REPORT_RESPONSE,
-          await gatherReport(context, query.lines),
+          await gatherReport(health, query.lines),
         ),
     }),
   ];
 }
 
 function factsOf(
-  context: NodeContext,
+  ha: Ha,
   cluster: ClusterJson,
   { answers, missing }: GatheredAnswers<MemberFacts>,
 ): ClusterFacts {
-  const ha = context.ha();
-  const hba = (ha && newestConfig(ha.state())?.hba) ?? null;
+  const hba = newestConfig(ha.state())?.hba ?? null;
   const members = answers.map(({ member_id, member, answer }) => ({
     id: member_id,
     name: member,
@@ -283,56 +263,56 @@ function factsOf(
   return { cluster, hba, members, missing };
 }
 
-function byMember<T>({ answers }: GatheredAnswers<T>): Record<string, T> {
+function byMember<T>(
+  { answers }: GatheredAnswers<T>,
+  show: (answer: T) => unknown,
+): Record<string, unknown> {
   return Object.fromEntries(
-    answers.map(({ member_id, answer }) => [member_id, answer]),
+    answers.map(({ member_id, answer }) => [member_id, show(answer)]),
   );
 }
 
 async function gatherReport(
-  context: NodeContext,
+  health: Health,
   lines: number,
 ): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
-  const { askMember } = context;
-  const ha = context.ha();
+  const ha = health.node.hasJoined ? health.ha : null;
   // A node that has not joined reports on itself.
-  const cluster = ha && clusterToJson(context);
-  const members = cluster?.members ?? [context];
+  const cluster = ha && clusterToJson(ha);
+  const members = cluster?.members ?? [health.node];
   const tail = { lines, after: "" };
   const [facts, agents, servers] = await Promise.all([
-    askEachMember(members, (id) => askMember(id, "facts", null)),
-    askEachMember(
-      members,
-      async (id) => (await askMember(id, "agent_log", tail)).lines,
-    ),
-    askEachMember(
+    health.questions.facts.askEach(members, null),
+    health.questions.agentLog.askEach(members, tail),
+    health.questions.serverLog.askEach(
       members.filter(({ kind }) => kind === "data"),
-      async (id) =>
-        redactServerLog((await askMember(id, "postgresql_log", tail)).lines),
+      tail,
     ),
   ]);
   const configs = ha?.state().configs.map(redactConfig) ?? [];
   const missing = [facts, agents, servers].flatMap((one) => one.missing);
   return redactDeeply({
     created_at: new Date().toISOString(),
-    created_by: context.name,
-    version: context.version,
+    created_by: health.node.name,
+    version: health.node.version,
     missing: [
-      ...cluster ? [] : [context.waitingFor() ?? "The node has not joined yet"],
+      ...cluster
+        ? []
+        : [health.node.waitingFor ?? "The node has not joined yet"],
       ...new Set(missing.map(({ why }) => why)),
     ],
     parts: {
-      doctor: cluster && diagnoseCluster(factsOf(context, cluster, facts)),
+      doctor: cluster && diagnoseCluster(factsOf(health.ha, cluster, facts)),
       cluster,
-      raft: ha && context.raft.status(),
+      raft: ha && health.node.raft.status(),
       explain: ha && explainToJson(ha),
       ...ha && historyToJson(ha),
       configurations: configs.map(({ shown }) => shown),
-      members: byMember(facts),
-      agent_logs: byMember(agents),
-      postgresql_logs: byMember(servers),
+      members: byMember(facts, (all) => all),
+      agent_logs: byMember(agents, ({ lines }) => lines),
+      postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
     },
-  }, [context.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
+  }, [health.members.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
 }
 
 const TARGET = jsonBody(v.strictObject({
@@ -341,19 +321,19 @@ const TARGET = jsonBody(v.strictObject({
 }));
 
 /** The routes for the logs, sessions and slots of any member. */
-export function inspectRoutes(context: NodeContext): Route[] {
+function inspectRoutes(health: Health): Route[] {
   return [
-    logsRoute(context),
-    slotsRoute(context),
-    sessionsRoute(context),
-    auditRoute(context),
+    logsRoute(health),
+    slotsRoute(health),
+    sessionsRoute(health),
+    auditRoute(health),
     signalRoute(
-      context,
+      health,
       "cancel",
       "Cancel the statement with this PID and statement_start, unless it waits for standbys",
     ),
     signalRoute(
-      context,
+      health,
       "terminate",
       "End the session with this PID and session_start",
     ),
@@ -361,17 +341,17 @@ export function inspectRoutes(context: NodeContext): Route[] {
 }
 
 function chosenMembers(
-  context: NodeContext,
+  health: Health,
   node: number | null,
-): MemberJson[] {
-  const chosen = clusterToJson(context).members.filter(({ id, kind }) =>
+): ReturnType<LocalNode["members"]> {
+  const chosen = health.node.members().filter(({ id, kind }) =>
     node === null ? kind === "data" : id === node
   );
   if (node === null || chosen.length > 0) return chosen;
   throw new Problem("not_found", `Node ${node} is not a member`);
 }
 
-function logsRoute(context: NodeContext): Route {
+function logsRoute(health: Health): Route {
   return defineRoute({
     method: "GET",
     path: "/v1/nodes/:id/logs",
@@ -387,16 +367,16 @@ function logsRoute(context: NodeContext): Route {
     },
     answers: jsonAnswers(LOG_PAGE_RESPONSE),
     handle: async ({ params: { id }, query: { postgresql, ...request } }) => {
-      const log = postgresql ? "postgresql_log" : "agent_log";
+      const log = postgresql ? "serverLog" : "agentLog";
       return respondWith(
         LOG_PAGE_RESPONSE,
-        await context.askMember(id, log, request),
+        await health.questions[log].ask(id, request),
       );
     },
   });
 }
 
-function slotsRoute(context: NodeContext): Route {
+function slotsRoute(health: Health): Route {
   return defineRoute({
     method: "GET",
     path: "/v1/slots",
@@ -405,9 +385,9 @@ function slotsRoute(context: NodeContext): Route {
     query: { node: NODE },
     answers: jsonAnswers(SLOTS_RESPONSE),
     handle: async ({ query: { node } }) => {
-      const { answers, missing } = await askEachMember(
-        chosenMembers(context, node),
-        (id) => context.askMember(id, "slots", null),
+      const { answers, missing } = await health.questions.slots.askEach(
+        chosenMembers(health, node),
+        null,
       );
       const slots = answers.flatMap(({ answer, ...member }) =>
         answer.map((slot) => ({ ...member, ...slot }))
@@ -417,14 +397,14 @@ function slotsRoute(context: NodeContext): Route {
   });
 }
 
-function sessionsRoute(context: NodeContext): Route {
+function sessionsRoute(health: Health): Route {
   const gather = async (
     node: number | null,
     pid: number | null,
   ): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
-    const { answers, missing } = await askEachMember(
-      chosenMembers(context, node),
-      (id) => context.askMember(id, "sessions", { pid }),
+    const { answers, missing } = await health.questions.sessions.askEach(
+      chosenMembers(health, node),
+      pid,
     );
     const listed = answers.flatMap(({ answer, ...member }) =>
       answer.sessions.map(({ client_port: port, ...one }) => ({
@@ -435,7 +415,7 @@ function sessionsRoute(context: NodeContext): Route {
         }),
       }))
     );
-    const { clients } = await askRouters(context, {
+    const { clients } = await health.routing.askRouters({
       kind: "clients",
       backends: listed.flatMap(({ keys }) => keys),
     });
@@ -454,7 +434,7 @@ function sessionsRoute(context: NodeContext): Route {
     };
   };
   const gatherShared = shareResult(async () => await gather(null, null), {
-    nowMs: () => context.nowMs(),
+    nowMs: () => health.node.clock.nowMs(),
     forMs: SHARED_SESSIONS_MS,
   });
   return defineRoute({
@@ -487,7 +467,7 @@ function sessionsRoute(context: NodeContext): Route {
   });
 }
 
-function auditRoute(context: NodeContext): Route {
+function auditRoute(health: Health): Route {
   return defineRoute({
     method: "GET",
     path: "/v1/audit",
@@ -501,9 +481,9 @@ function auditRoute(context: NodeContext): Route {
     },
     answers: jsonAnswers(AUDIT_RESPONSE),
     handle: async ({ query: { limit } }) => {
-      const { answers, missing } = await askEachMember(
-        clusterToJson(context).members,
-        (id) => context.askMember(id, "audit", { limit }),
+      const { answers, missing } = await health.questions.audit.askEach(
+        health.node.members(),
+        limit,
       );
       const calls = answers.flatMap(({ answer, ...member }) =>
         answer.map(({ atMs, summary, ...call }) => ({
@@ -519,7 +499,7 @@ function auditRoute(context: NodeContext): Route {
 }
 
 function signalRoute(
-  context: NodeContext,
+  health: Health,
   kind: "cancel" | "terminate",
   summary: string,
 ): Route {
@@ -535,7 +515,7 @@ function signalRoute(
       requireTimeLeft(end);
       return respondWith(
         SIGNAL_RESPONSE,
-        await context.askMember(id, kind, body),
+        await health.questions[kind].ask(id, body),
       );
     },
   });
@@ -551,7 +531,7 @@ const USER_BODY = v.strictObject({
 });
 
 /** The routes for PostgreSQL's users and databases. Any node passes them on to the primary. */
-export function catalogRoutes(context: NodeContext): Route[] {
+function catalogRoutes(health: Health): Route[] {
   const read = { method: "GET", access: "administer" } as const;
   const write = {
     method: "POST",
@@ -566,9 +546,8 @@ export function catalogRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(USERS_RESPONSE),
       handle: async (call) =>
         respondWith(USERS_RESPONSE, {
-          users: await context.askMember(
-            await primaryId(context, call),
-            "users",
+          users: await health.questions.users.ask(
+            await primaryId(health, call),
             null,
           ),
         }),
@@ -578,14 +557,14 @@ export function catalogRoutes(context: NodeContext): Route[] {
       path: "/v1/databases",
       summary: "List the databases",
       answers: jsonAnswers(DATABASES_RESPONSE),
-      handle: (call) => listDatabases(context, call),
+      handle: (call) => listDatabases(health, call),
     },
     {
       ...read,
       path: "/v1/local-login",
       summary: "Where this node's PostgreSQL has its socket",
       answers: jsonAnswers(LOCAL_LOGIN_RESPONSE),
-      handle: () => localLogin(context),
+      handle: () => localLogin(health.ha),
     },
     defineRoute({
       ...write,
@@ -593,7 +572,7 @@ export function catalogRoutes(context: NodeContext): Route[] {
       summary: "Create a user, given a SCRAM verifier",
       body: jsonBody(USER_BODY),
       handle: ({ body }, call) =>
-        change(context, call, { kind: "create_user", ...body }),
+        change(health, call, { kind: "create_user", ...body }),
     }),
     defineRoute({
       ...write,
@@ -601,47 +580,47 @@ export function catalogRoutes(context: NodeContext): Route[] {
       summary: "Set a user's password, given a SCRAM verifier",
       body: jsonBody(PASSWORD_BODY),
       handle: ({ body }, call) =>
-        change(context, call, { kind: "set_password", ...body }),
+        change(health, call, { kind: "set_password", ...body }),
     }),
     defineRoute({
       ...write,
       path: "/v1/databases",
       summary: "Create a database",
       body: jsonBody(v.strictObject({ name: NAME, owner: v.optional(NAME) })),
-      handle: ({ body: { name, owner = context.superuser } }, call) =>
-        change(context, call, { kind: "create_database", name, owner }),
+      handle: (
+        { body: { name, owner = health.node.config.postgresql.superuser } },
+        call,
+      ) => change(health, call, { kind: "create_database", name, owner }),
     }),
   ];
 }
 
 async function listDatabases(
-  context: NodeContext,
+  health: Health,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const databases = await context.askMember(
-    await primaryId(context, call),
-    "databases",
+  const databases = await health.questions.databases.ask(
+    await primaryId(health, call),
     null,
   );
   return respondWith(DATABASES_RESPONSE, { databases });
 }
 
 async function localLogin(
-  { id, superuser, instance }: NodeContext,
+  { node: { id, config: { postgresql: { superuser } } }, local }: Ha,
 ): Promise<RouteResponse> {
   return respondWith(LOCAL_LOGIN_RESPONSE, {
     id,
     superuser,
-    socket_directory: await instance()?.socketDir() ?? null,
+    socket_directory: await local?.instance.socketDir() ?? null,
   });
 }
 
 async function primaryId(
-  context: NodeContext,
+  health: Health,
   call: RouteCall,
 ): Promise<number> {
-  const ha = requireHaForChange(context, call);
-  await ha.confirm();
+  const ha = await health.ha.confirmedFor(call);
   const primary = primaryToJson(ha);
   if (primary) return primary.id;
   throw new Problem(
@@ -670,14 +649,29 @@ function whyInvalid(change: CatalogChange): string | null {
 }
 
 async function change(
-  context: NodeContext,
+  health: Health,
   call: RouteCall,
   wanted: CatalogChange,
 ): Promise<RouteResponse> {
   const why = whyInvalid(wanted);
   if (why !== null) throw new Problem("bad_request", why);
-  const id = await primaryId(context, call);
-  await beginCall(createPartProposer(context.raft), call.end);
-  await context.askMember(id, "change_catalog", wanted);
+  const id = await primaryId(health, call);
+  await health.node.internal.beginCall(call.end);
+  await health.questions.changeCatalog.ask(id, wanted);
   return respondWith(CATALOG_CHANGED_RESPONSE, { name: wanted.name });
+}
+
+function describePostgres(ha: Ha): string {
+  if (ha.node.kind === "witness") return "Witness";
+  const report = ha.reports.report(ha.node.id);
+  return postgresNotReadyReason(report ?? "not started") ??
+    (report?.primary ? "Primary, open" : "Standby, streaming");
+}
+
+/** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
+export function serviceStatus(ha: Ha): string {
+  const reason = notReadyReason(ha.node);
+  if (reason !== null) return reason;
+  const { leaderId } = ha.node.raft.leadership();
+  return `${describePostgres(ha)}; the Raft leader is node ${leaderId}`;
 }

@@ -1,27 +1,17 @@
 import * as v from "valibot";
-import {
-  CLUSTER_RESPONSE,
-  HISTORY_RECORD_SCHEMA,
-  NEW_PRIMARY_RESPONSE,
-} from "../ha/schemas.ts";
+import { CLUSTER_RESPONSE, HISTORY_RECORD_SCHEMA } from "../ha/schemas.ts";
 import {
   described,
   type JsonOf,
+  MISSING,
+  OF_MEMBER,
   responseSchema,
   UINT,
 } from "../platform/http/schemas.ts";
 
-const OF_MEMBER = { member_id: UINT, member: v.string() };
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;
 const MEASURED = v.nullable(v.number());
-
-const MISSING = described(
-  v.array(v.object({ ...OF_MEMBER, why: v.string() })),
-  "The members that could not be asked",
-);
-/** The members that could not be asked. */
-export type MissingMembersJson = JsonOf<typeof MISSING>;
 
 export const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
   lines: v.array(v.string()),
@@ -174,49 +164,6 @@ export const BUG_REPORT_RESPONSE = responseSchema(
   },
 );
 
-/** The answer of `POST /v1/router/survey`. */
-export const SURVEY_RESPONSE = responseSchema(
-  "What a switchover would do to the primary's sessions",
-  {
-    movable: described(UINT, "Sessions that would go on with the new primary"),
-    ending: v.array(v.object({
-      reason: v.string(),
-      text: described(v.string(), 'It continues the words "a session that"'),
-      count: UINT,
-    })),
-    missing: MISSING,
-  },
-);
-
-/** The answer of `GET /v1/router/risks`. */
-export const MOVE_RISKS_RESPONSE = responseSchema(
-  "What a change of primary would empty, and what keeps all sessions of a database from moving",
-  {
-    unlogged: described(
-      v.array(v.object({
-        database: v.string(),
-        relation: v.string(),
-        bytes: UINT,
-        cache: described(
-          v.boolean(),
-          "Whether pgraft.unlogged_caches names it",
-        ),
-      })),
-      "The unlogged relations that have content, the largest first",
-    ),
-    obstacles: v.array(v.object({
-      database: v.string(),
-      reason: v.string(),
-      text: described(v.string(), 'It continues the words "a session that"'),
-    })),
-    unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
-    next: described(
-      v.nullable(v.string()),
-      "The first database for which no time was left; ask again with it as from",
-    ),
-  },
-);
-
 const SAMPLE = v.object({
   at_ms: v.number(),
   writes: described(MEASURED, "Transactions that write, per second"),
@@ -356,17 +303,5 @@ export const LOCAL_LOGIN_RESPONSE = responseSchema(
     id: UINT,
     socket_directory: v.nullable(v.string()),
     superuser: v.string(),
-  },
-);
-
-export const DRILL_RESPONSE = responseSchema(
-  "The failover that followed the crash",
-  {
-    ...NEW_PRIMARY_RESPONSE.entries,
-    crashed: UINT,
-    acknowledged_lsn: described(
-      v.string(),
-      "A commit that was acknowledged just before the crash",
-    ),
   },
 );

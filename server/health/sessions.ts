@@ -1,6 +1,6 @@
 import { type Clock, messageOf, pollUntil } from "../../base/mod.ts";
+import type { InspectQuery } from "../ha/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { InspectQuery } from "./connection.ts";
 import { readServerLogPage } from "./logs.ts";
 import {
   MAX_LOG_PAGE_LINES,

@@ -1,5 +1,4 @@
 import type { MemberStatus } from "../../raft/mod.ts";
-import { type NodeContext, raftStatus } from "../context.ts";
 import {
   defineRoute,
   jsonAnswers,
@@ -13,6 +12,8 @@ import type {
   RouteCall,
   RouteResponse,
 } from "../platform/http/route.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./apply.ts";
 import {
   BOOLEAN_FIELD,
@@ -32,14 +33,10 @@ import {
   UNSIGNED_FIELD,
   unsupportedField,
 } from "./etcd_body.ts";
-import type { KvListing } from "./machine.ts";
+import type { KvListing, KvMachine } from "./machine.ts";
 import type { KvComparison, KvRange, KvRelation, KvStep } from "./operation.ts";
 import type { KvRecord, KvStepResult } from "./result.ts";
-import {
-  commitKvOperation,
-  readWithConsistency,
-  requireKeys,
-} from "./routes.ts";
+import { commitKvOperation, requireKeys } from "./routes.ts";
 import {
   ETCD_DELETE_RESPONSE,
   ETCD_MEMBERS_RESPONSE,
@@ -52,6 +49,7 @@ import {
   type EtcdRecordJson,
   type EtcdStepJson,
 } from "./schemas.ts";
+import { KV } from "./state.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
@@ -98,7 +96,7 @@ interface EtcdRoute<F extends EtcdFields> {
   readonly fields: F;
   readonly answers: ResponseSpecs;
   readonly handle: (
-    context: NodeContext,
+    node: LocalNode,
     body: EtcdValues<F>,
     call: RouteCall,
   ) => Promise<RouteResponse> | RouteResponse;
@@ -106,7 +104,7 @@ interface EtcdRoute<F extends EtcdFields> {
 
 /** Creates a route that follows the conventions of etcd's gateway. */
 export function etcdRoute<F extends EtcdFields>(
-  context: NodeContext,
+  node: LocalNode,
   { fields, handle, ...rest }: EtcdRoute<F>,
 ): Route {
   const body: RouteBody<EtcdValues<F>> = etcdBody(fields);
@@ -115,7 +113,7 @@ export function etcdRoute<F extends EtcdFields>(
     method: "POST",
     anyContentType: true,
     body,
-    handle: ({ body }, call) => handle(context, body, call),
+    handle: ({ body }, call) => handle(node, body, call),
   });
 }
 
@@ -123,9 +121,11 @@ export function etcdRoute<F extends EtcdFields>(
  * Etcd's JSON routes, so that programs written for its gateway run unchanged. As in etcd, responses omit zero, empty
  * and false fields.
  */
-export function etcdRoutes(context: NodeContext): Route[] {
+export function etcdRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(context, {
+    ...etcdTransactionRoutes(node),
+    ...etcdMemberRoutes(node),
+    etcdRoute(node, {
       path: "/v3/kv/put",
       access: "operate",
       isForKeys: true,
@@ -135,7 +135,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(ETCD_PUT_RESPONSE),
       handle: put,
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/kv/range",
       access: "read",
       isForKeys: true,
@@ -144,7 +144,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(ETCD_RANGE_RESPONSE),
       handle: range,
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/kv/deleterange",
       access: "operate",
       isForKeys: true,
@@ -154,7 +154,7 @@ export function etcdRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(ETCD_DELETE_RESPONSE),
       handle: remove,
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/maintenance/status",
       access: "read",
       summary: "The member's state",
@@ -166,13 +166,13 @@ export function etcdRoutes(context: NodeContext): Route[] {
 }
 
 async function put(
-  context: NodeContext,
+  node: LocalNode,
   { key, value, lease, prev_kv: withPrevious }: EtcdValues<
     typeof ETCD_PUT_FIELDS
   >,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "put",
     key,
     value,
@@ -180,7 +180,7 @@ async function put(
     lease,
     atMs: Date.now(),
   });
-  const header = etcdHeader(context, result.revision);
+  const header = etcdHeader(node, result.revision);
   const previous = result.type === "put" ? result.previous : null;
   if (!previous) return respondWith(ETCD_PUT_RESPONSE, { header });
   return respondWith(ETCD_PUT_RESPONSE, {
@@ -190,23 +190,23 @@ async function put(
 }
 
 async function range(
-  context: NodeContext,
+  node: LocalNode,
   body: EtcdValues<typeof ETCD_RANGE_FIELDS>,
   { identity }: RouteCall,
 ): Promise<RouteResponse> {
   const range = keyRangeOf(body);
   requireKeys(identity, range);
   const { count_only: countOnly, keys_only: keysOnly } = body;
-  const { kv } = context.machine;
+  const kv = node.state(KV);
   const limit = rangeLimitOf(body);
-  const answer = await readWithConsistency(context, body.serializable, () => ({
+  const answer = await node.readAt(body.serializable, () => ({
     listing: body.revision > 0
-      ? listAtRevision(context, range, body.revision, limit)
-      : listRange(context, range, limit),
+      ? listAtRevision(kv, range, body.revision, limit)
+      : listRange(kv, range, limit),
     revision: kv.revision(),
   }));
   const { records, count, more } = answer.listing;
-  const header = etcdHeader(context, answer.revision);
+  const header = etcdHeader(node, answer.revision);
   const kvs = records.map((record) => recordToEtcd(record, keysOnly));
   return respondWith(ETCD_RANGE_RESPONSE, {
     header,
@@ -229,7 +229,7 @@ function rangeLimitOf(
 
 /** Reads a range at a revision. Throws if the revision is in the future or compacted. */
 function listAtRevision(
-  { machine: { kv } }: NodeContext,
+  kv: KvMachine,
   range: KvRange,
   revision: number,
   limit: number,
@@ -241,7 +241,7 @@ function listAtRevision(
 }
 
 function listRange(
-  { machine: { kv } }: NodeContext,
+  kv: KvMachine,
   range: KvRange,
   limit: number,
 ): KvListing {
@@ -252,17 +252,17 @@ function listRange(
 }
 
 async function remove(
-  context: NodeContext,
+  node: LocalNode,
   body: EtcdValues<typeof ETCD_DELETE_FIELDS>,
   call: RouteCall,
 ): Promise<RouteResponse> {
   const withPrevious = body.prev_kv;
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "delete",
     ...keyRangeOf(body),
     returnPrevious: withPrevious,
   });
-  const header = etcdHeader(context, result.revision);
+  const header = etcdHeader(node, result.revision);
   if (result.type !== "delete" || result.deleted === 0) {
     return respondWith(ETCD_DELETE_RESPONSE, { header });
   }
@@ -276,15 +276,15 @@ async function remove(
   });
 }
 
-function status(context: NodeContext): RouteResponse {
-  const raft = raftStatus(context);
-  const size = String(context.machine.kv.sizeBytes());
+function status(node: LocalNode): RouteResponse {
+  const raft = node.status();
+  const size = String(node.state(KV).sizeBytes());
   const isLearner = raft.members.some(({ id, role }) =>
-    id === context.id && role === "learner"
+    id === node.id && role === "learner"
   );
   return respondWith(ETCD_STATUS_RESPONSE, {
-    header: etcdHeader(context, context.machine.kv.revision()),
-    version: context.version,
+    header: etcdHeader(node, node.state(KV).revision()),
+    version: node.version,
     dbSize: size,
     leader: String(raft.leaderId),
     raftIndex: String(raft.commitIndex),
@@ -297,14 +297,14 @@ function status(context: NodeContext): RouteResponse {
 
 /** The `header` field of every etcd response. */
 export function etcdHeader(
-  context: NodeContext,
+  node: LocalNode,
   revision: number,
 ): EtcdHeaderJson {
   return {
-    cluster_id: context.clusterNumber,
-    member_id: String(context.id),
+    cluster_id: node.clusterNumber,
+    member_id: String(node.id),
     revision: String(revision),
-    raft_term: String(context.raft.term()),
+    raft_term: String(node.raft.term()),
   };
 }
 
@@ -360,9 +360,9 @@ const RELATIONS: Readonly<
 };
 
 /** Etcd's transaction route. */
-export function etcdTransactionRoutes(context: NodeContext): Route[] {
+function etcdTransactionRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/kv/txn",
       access: "operate",
       isForKeys: true,
@@ -389,18 +389,18 @@ function nestedTransactionField(): EtcdField<null> {
 }
 
 async function transact(
-  context: NodeContext,
+  node: LocalNode,
   body: TransactionBody,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "transaction",
     comparisons: body.compare.map(comparisonOf),
     success: body.success.map((step, at) => stepOf(step, `success[${at}]`)),
     failure: body.failure.map((step, at) => stepOf(step, `failure[${at}]`)),
     atMs: Date.now(),
   });
-  const header = etcdHeader(context, result.revision);
+  const header = etcdHeader(node, result.revision);
   if (result.type !== "transaction") {
     return respondWith(ETCD_TXN_RESPONSE, { header });
   }
@@ -506,9 +506,9 @@ function responseOf(
 }
 
 /** Etcd's routes about members. */
-export function etcdMemberRoutes(context: NodeContext): Route[] {
+function etcdMemberRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/cluster/member/list",
       access: "read",
       summary: "The members, as etcd lists them",
@@ -519,20 +519,20 @@ export function etcdMemberRoutes(context: NodeContext): Route[] {
   ];
 }
 
-function listMembers(context: NodeContext): RouteResponse {
-  const { members } = raftStatus(context);
+function listMembers(node: LocalNode): RouteResponse {
+  const { members } = node.status();
   return respondWith(ETCD_MEMBERS_RESPONSE, {
-    header: etcdHeader(context, context.machine.kv.revision()),
-    members: members.map((member) => memberToEtcd(context, member)),
+    header: etcdHeader(node, node.state(KV).revision()),
+    members: members.map((member) => memberToEtcd(node, member)),
   });
 }
 
 /** As in etcd, a member that has not started yet has no name and no client URL. */
 function memberToEtcd(
-  { machine, schemes }: NodeContext,
+  { machine, schemes }: LocalNode,
   { id, address, role }: MemberStatus,
 ): EtcdMemberJson {
-  const info = machine.members().get(id);
+  const info = machine.get(MEMBER_TABLE).get(id);
   return {
     ID: String(id),
     ...(info ? { name: info.name } : {}),

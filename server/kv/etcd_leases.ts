@@ -1,5 +1,4 @@
 import { createHash } from "node:crypto";
-import { type NodeContext, proposeForCall } from "../context.ts";
 import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type {
@@ -7,6 +6,7 @@ import type {
   RouteCall,
   RouteResponse,
 } from "../platform/http/route.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { etcdHeader, etcdRoute } from "./etcd.ts";
 import {
   BOOLEAN_FIELD,
@@ -16,11 +16,7 @@ import {
 } from "./etcd_body.ts";
 import { encodeKvOperation, type KvOperation } from "./operation.ts";
 import { decodeKvResult } from "./result.ts";
-import {
-  commitKvOperation,
-  readWithConsistency,
-  requireLease,
-} from "./routes.ts";
+import { commitKvOperation, requireLease } from "./routes.ts";
 import {
   ETCD_DONE_RESPONSE,
   ETCD_GRANT_RESPONSE,
@@ -28,6 +24,7 @@ import {
   ETCD_LEASES_RESPONSE,
   ETCD_TTL_RESPONSE,
 } from "./schemas.ts";
+import { KV } from "./state.ts";
 
 /** The shortest time to live; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;
@@ -37,9 +34,9 @@ const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 const ID = { ID: UNSIGNED_FIELD };
 
 /** Etcd's lease and compaction routes. */
-export function etcdLeaseRoutes(context: NodeContext): Route[] {
+export function etcdLeaseRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/lease/grant",
       access: "operate",
       isForKeys: true,
@@ -47,9 +44,9 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       summary: "Make a lease, as etcd does",
       fields: { TTL: UNSIGNED_FIELD, ...ID },
       answers: jsonAnswers(ETCD_GRANT_RESPONSE),
-      handle: (context, { TTL, ID }, call) => grant(context, TTL, ID, call),
+      handle: (node, { TTL, ID }, call) => grant(node, TTL, ID, call),
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/lease/revoke",
       access: "operate",
       isForKeys: true,
@@ -57,9 +54,9 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       summary: "End a lease and its keys, as etcd does",
       fields: ID,
       answers: jsonAnswers(ETCD_DONE_RESPONSE),
-      handle: (context, { ID }, call) => revoke(context, ID, call),
+      handle: (node, { ID }, call) => revoke(node, ID, call),
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/lease/keepalive",
       access: "operate",
       isForKeys: true,
@@ -67,10 +64,10 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
       summary: "Renew a lease, as etcd does",
       fields: ID,
       answers: jsonAnswers(ETCD_KEEP_ALIVE_RESPONSE),
-      handle: (context, { ID }, call) => keepAlive(context, ID, call),
+      handle: (node, { ID }, call) => keepAlive(node, ID, call),
     }),
-    ...readRoutes(context),
-    etcdRoute(context, {
+    ...readRoutes(node),
+    etcdRoute(node, {
       path: "/v3/kv/compaction",
       access: "operate",
       summary: "Compact the history up to a revision, as etcd does",
@@ -80,24 +77,23 @@ export function etcdLeaseRoutes(context: NodeContext): Route[] {
         physical: unsupportedField(false, true),
       },
       answers: jsonAnswers(ETCD_DONE_RESPONSE),
-      handle: (context, { revision }, call) => compact(context, revision, call),
+      handle: (node, { revision }, call) => compact(node, revision, call),
     }),
   ];
 }
 
-function readRoutes(context: NodeContext): Route[] {
+function readRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/lease/timetolive",
       access: "read",
       isForKeys: true,
       summary: "The remaining TTL of a lease, as in etcd",
       fields: { ...ID, keys: BOOLEAN_FIELD },
       answers: jsonAnswers(ETCD_TTL_RESPONSE),
-      handle: (context, { ID, keys }, call) =>
-        timeToLive(context, ID, keys, call),
+      handle: (node, { ID, keys }, call) => timeToLive(node, ID, keys, call),
     }),
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/lease/leases",
       access: "read",
       summary: "All leases, as etcd lists them",
@@ -109,7 +105,7 @@ function readRoutes(context: NodeContext): Route[] {
 }
 
 async function grant(
-  context: NodeContext,
+  node: LocalNode,
   ttlSeconds: number,
   wanted: number,
   call: RouteCall,
@@ -121,8 +117,8 @@ async function grant(
     throw etcdProblem("etcdserver: too large lease TTL");
   }
   const operation: KvOperation = { type: "lease_grant", id, ttlMs };
-  const { revision } = await commitKvOperation(context, call, operation);
-  const header = etcdHeader(context, revision);
+  const { revision } = await commitKvOperation(node, call, operation);
+  const header = etcdHeader(node, revision);
   return respondWith(ETCD_GRANT_RESPONSE, {
     header,
     ID: String(id),
@@ -141,37 +137,37 @@ function leaseIdFor({ end }: RouteCall): number {
 }
 
 async function revoke(
-  context: NodeContext,
+  node: LocalNode,
   id: number,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "lease_revoke",
     id,
   });
   return respondWith(ETCD_DONE_RESPONSE, {
-    header: etcdHeader(context, result.revision),
+    header: etcdHeader(node, result.revision),
   });
 }
 
 /** As in etcd, an expired lease is not an error: the response just has no TTL. */
 async function keepAlive(
-  context: NodeContext,
+  node: LocalNode,
   id: number,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  requireLease(context, call.identity, id);
+  requireLease(node, call.identity, id);
   const data = encodeKvOperation({ type: "lease_renew", id });
   const result = decodeKvResult(
-    await proposeForCall(context, call, "kv", data),
+    await node.proposer.proposeOnce(KV, data, call),
   );
   if (result.type === "refused" && result.message !== LEASE_NOT_FOUND) {
     throw new Problem("bad_request", result.message);
   }
   const { revision, ttlMs } = result.type === "lease"
     ? result
-    : { revision: context.machine.kv.revision(), ttlMs: 0 };
-  const header = etcdHeader(context, revision);
+    : { revision: node.state(KV).revision(), ttlMs: 0 };
+  const header = etcdHeader(node, revision);
   const ttl = ttlMs === 0 ? {} : { TTL: String(ttlMs / 1000) };
   return respondWith(ETCD_KEEP_ALIVE_RESPONSE, {
     result: { header, ID: String(id), ...ttl },
@@ -179,22 +175,18 @@ async function keepAlive(
 }
 
 async function timeToLive(
-  context: NodeContext,
+  node: LocalNode,
   id: number,
   withKeys: boolean,
   { identity }: RouteCall,
 ): Promise<RouteResponse> {
-  const { kv } = context.machine;
-  const { lease, revision, remainingMs } = await readWithConsistency(
-    context,
-    false,
-    () => ({
-      lease: kv.lease(id),
-      revision: kv.revision(),
-      remainingMs: kv.remainingMs(id),
-    }),
-  );
-  const header = etcdHeader(context, revision);
+  const kv = node.state(KV);
+  const { lease, revision, remainingMs } = await node.read(() => ({
+    lease: kv.lease(id),
+    revision: kv.revision(),
+    remainingMs: kv.remainingMs(id),
+  }));
+  const header = etcdHeader(node, revision);
   if (!lease) {
     return respondWith(ETCD_TTL_RESPONSE, {
       header,
@@ -202,7 +194,7 @@ async function timeToLive(
       TTL: "-1",
     });
   }
-  requireLease(context, identity, id);
+  requireLease(node, identity, id);
   const keys = withKeys ? [...lease.keys].sort() : [];
   return respondWith(ETCD_TTL_RESPONSE, {
     header,
@@ -213,13 +205,13 @@ async function timeToLive(
   });
 }
 
-async function list(context: NodeContext): Promise<RouteResponse> {
-  const { kv } = context.machine;
-  const { ids, revision } = await readWithConsistency(context, false, () => ({
+async function list(node: LocalNode): Promise<RouteResponse> {
+  const kv = node.state(KV);
+  const { ids, revision } = await node.read(() => ({
     ids: kv.leaseIds(),
     revision: kv.revision(),
   }));
-  const header = etcdHeader(context, revision);
+  const header = etcdHeader(node, revision);
   const leases = ids.map((id) => ({ ID: String(id) }));
   return respondWith(ETCD_LEASES_RESPONSE, {
     header,
@@ -228,15 +220,15 @@ async function list(context: NodeContext): Promise<RouteResponse> {
 }
 
 async function compact(
-  context: NodeContext,
+  node: LocalNode,
   revision: number,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "compact",
     revision,
   });
   return respondWith(ETCD_DONE_RESPONSE, {
-    header: etcdHeader(context, result.revision),
+    header: etcdHeader(node, result.revision),
   });
 }

@@ -1,7 +1,7 @@
-import type { NodeContext } from "../context.ts";
 import { jsonAnswers } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { REVISION_COMPACTED } from "./apply.ts";
 import { etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
 import {
@@ -25,6 +25,7 @@ import {
   type EtcdEventJson,
   type EtcdWatchJson,
 } from "./schemas.ts";
+import { KV } from "./state.ts";
 import type { KvChange } from "./store.ts";
 import {
   resolveWatchStart,
@@ -49,18 +50,18 @@ const WATCH = {
 type CreateRequest = EtcdValues<typeof CREATE>;
 
 /** Etcd's route that watches keys. */
-export function etcdWatchRoutes(context: NodeContext, hub: WatchHub): Route[] {
+export function etcdWatchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return [
-    etcdRoute(context, {
+    etcdRoute(node, {
       path: "/v3/watch",
       access: "read",
       isForKeys: true,
       summary: "Watch keys, as etcd does: a line of JSON for each revision",
       fields: WATCH,
       answers: jsonAnswers(ETCD_WATCH_RESPONSE),
-      handle: (context, { create_request: create }, { request, identity }) => {
+      handle: (node, { create_request: create }, { request, identity }) => {
         requireKeys(identity, keyRangeOf(create));
-        return watch(context, hub, create, request);
+        return watch(node, hub, create, request);
       },
     }),
   ];
@@ -79,18 +80,18 @@ function requiredField<T>(field: EtcdField<T | null>): EtcdField<T> {
 }
 
 async function watch(
-  context: NodeContext,
+  node: LocalNode,
   hub: WatchHub,
   create: CreateRequest,
   request: Pick<Request, "signal">,
 ): Promise<RouteResponse> {
   const { start_revision: from } = create;
-  const start = await resolveWatchStart(context, from > 0 ? from - 1 : null);
+  const start = await resolveWatchStart(node, from > 0 ? from - 1 : null);
   const stream = hub.watch({
     ...keyRangeOf(create),
     // As in etcd, a compacted revision is reported inside the stream.
     after: start.kind === "after" ? start.after : from - 1,
-    format: etcdFormat(context, create),
+    format: etcdFormat(node, create),
     signal: request.signal,
   });
   return {
@@ -102,7 +103,7 @@ async function watch(
 }
 
 function etcdFormat(
-  context: NodeContext,
+  node: LocalNode,
   create: CreateRequest,
 ): WatchFormat<string> {
   const { watch_id: id } = create;
@@ -110,19 +111,19 @@ function etcdFormat(
     revision: number,
     result: EtcdWatchJson,
   ): string => {
-    const header = etcdHeader(context, revision);
+    const header = etcdHeader(node, revision);
     const watchId = id === 0 ? {} : { watch_id: String(id) };
     return `${JSON.stringify({ result: { header, ...watchId, ...result } })}\n`;
   };
   return {
-    started: () => line(context.machine.kv.revision(), { created: true }),
+    started: () => line(node.state(KV).revision(), { created: true }),
     progress: (through) => create.progress_notify ? line(through, {}) : null,
     revision: (one) => {
       const events = eventsOf(one, create);
       return events.length === 0 ? null : line(one.revision, { events });
     },
     ended: (end) =>
-      line(context.machine.kv.revision(), {
+      line(node.state(KV).revision(), {
         canceled: true,
         ...cancelFieldsOf(end),
       }),

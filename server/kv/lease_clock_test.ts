@@ -1,5 +1,5 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { createLeaseClock, type LeaseClockOptions } from "./lease_clock.ts";
+import { createLeaseClock, type LeaseClockOptions } from "./state.ts";
 
 interface Bench {
   readonly parts: LeaseClockOptions;

@@ -5,12 +5,6 @@ import {
   textToByteString,
 } from "../../raft/node/mod.ts";
 import {
-  type NodeContext,
-  proposeForCall,
-  requireJoined,
-  requireMember,
-} from "../context.ts";
-import {
   booleanParameter,
   bytesToJson,
   defineRoute,
@@ -28,13 +22,9 @@ import type {
   RouteCall,
   RouteResponse,
 } from "../platform/http/route.ts";
-import { whenApplied } from "../platform/state/propose.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { etcdProblem, isEtcdError } from "./etcd_body.ts";
-import {
-  decodeLogResult,
-  encodeLogOperation,
-  type LogEntry,
-} from "./log_machine.ts";
+import type { LogEntry } from "./log_machine.ts";
 import {
   encodeKvOperation,
   type KvExpectation,
@@ -55,6 +45,7 @@ import {
   LOG_WAIT_RESPONSE,
   type LogEntryJson,
 } from "./schemas.ts";
+import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
 
 /** How many keys a list returns at most. */
 const MAX_LIST = 10_000;
@@ -77,8 +68,9 @@ const PUT_BODY = v.strictObject({
 });
 
 /** The routes of the key-value store. */
-export function kvRoutes(context: NodeContext): Route[] {
+export function kvRoutes(node: LocalNode): Route[] {
   return [
+    ...logRoutes(node),
     defineRoute({
       method: "GET",
       path: "/v1/kv",
@@ -99,7 +91,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(KV_LIST_RESPONSE),
       handle: ({ query }, { identity }) => {
         requireKeys(identity, { key: textToByteString(query.prefix) });
-        return list(context, query);
+        return list(node, query);
       },
     }),
     defineRoute({
@@ -113,7 +105,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       answers: jsonAnswers(KV_GET_RESPONSE),
       handle: ({ params, query }, { identity }) => {
         requireKeys(identity, { key: textToByteString(params.key) });
-        return get(context, params.key, query.stale);
+        return get(node, params.key, query.stale);
       },
     }),
     defineRoute({
@@ -126,7 +118,7 @@ export function kvRoutes(context: NodeContext): Route[] {
       params: KEY,
       body: jsonBody(PUT_BODY),
       answers: jsonAnswers(KV_PUT_RESPONSE),
-      handle: ({ params, body }, call) => put(context, params.key, body, call),
+      handle: ({ params, body }, call) => put(node, params.key, body, call),
     }),
     defineRoute({
       method: "DELETE",
@@ -147,26 +139,22 @@ export function kvRoutes(context: NodeContext): Route[] {
       },
       answers: jsonAnswers(KV_DELETE_RESPONSE),
       handle: ({ params, query }, call) =>
-        remove(context, params.key, query.if_revision, call),
+        remove(node, params.key, query.if_revision, call),
     }),
   ];
 }
 
 async function get(
-  context: NodeContext,
+  node: LocalNode,
   name: string,
   stale: boolean,
 ): Promise<RouteResponse> {
-  const { kv } = context.machine;
+  const kv = node.state(KV);
   const key = textToByteString(name);
-  const { record, revision } = await readWithConsistency(
-    context,
-    stale,
-    () => ({
-      record: kv.get(key),
-      revision: kv.revision(),
-    }),
-  );
+  const { record, revision } = await node.readAt(stale, () => ({
+    record: kv.get(key),
+    revision: kv.revision(),
+  }));
   if (record) {
     return respondWith(KV_GET_RESPONSE, {
       ...kvRecordToJson(record),
@@ -178,23 +166,19 @@ async function get(
 }
 
 async function list(
-  context: NodeContext,
+  node: LocalNode,
   { prefix, limit, stale }: {
     readonly prefix: string;
     readonly limit: number;
     readonly stale: boolean;
   },
 ): Promise<RouteResponse> {
-  const { kv } = context.machine;
+  const kv = node.state(KV);
   const range = prefixRange(textToByteString(prefix));
-  const { listing, revision } = await readWithConsistency(
-    context,
-    stale,
-    () => ({
-      listing: kv.list(range, { limit }),
-      revision: kv.revision(),
-    }),
-  );
+  const { listing, revision } = await node.readAt(stale, () => ({
+    listing: kv.list(range, { limit }),
+    revision: kv.revision(),
+  }));
   const { records, count, more } = listing;
   return respondWith(KV_LIST_RESPONSE, {
     kvs: records.map(kvRecordToJson),
@@ -205,7 +189,7 @@ async function list(
 }
 
 async function put(
-  context: NodeContext,
+  node: LocalNode,
   name: string,
   body: v.InferOutput<typeof PUT_BODY>,
   call: RouteCall,
@@ -225,7 +209,7 @@ async function put(
   const operation: KvOperation = expected
     ? { type: "compare_and_set", key, expected, value, atMs }
     : { type: "put", key, value, returnPrevious: false, atMs };
-  const result = await commitKvOperation(context, call, operation);
+  const result = await commitKvOperation(node, call, operation);
   return respondWith(KV_PUT_RESPONSE, { revision: result.revision });
 }
 
@@ -244,14 +228,14 @@ function expectationOf(
 }
 
 async function remove(
-  context: NodeContext,
+  node: LocalNode,
   name: string,
   modRevision: number | null,
   call: RouteCall,
 ): Promise<RouteResponse> {
   const key = textToByteString(name);
   if (modRevision === null) {
-    const result = await commitKvOperation(context, call, {
+    const result = await commitKvOperation(node, call, {
       type: "delete",
       key,
       rangeEnd: "",
@@ -263,7 +247,7 @@ async function remove(
       deleted,
     });
   }
-  const result = await commitKvOperation(context, call, {
+  const result = await commitKvOperation(node, call, {
     type: "compare_and_set",
     key,
     expected: { type: "mod_revision", modRevision },
@@ -280,14 +264,14 @@ type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function commitKvOperation(
-  context: NodeContext,
+  node: LocalNode,
   call: RouteCall,
   operation: KvOperation,
 ): Promise<KvSuccess> {
-  requireOperation(context, call.identity, operation);
+  requireOperation(node, call.identity, operation);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(
-    await proposeForCall(context, call, "kv", data),
+    await node.proposer.proposeOnce(KV, data, call),
   );
   if (result.type === "refused") throw refusalProblem(result);
   if (result.type !== "compare_and_set" || result.succeeded) return result;
@@ -327,7 +311,7 @@ const APPEND_BODY = v.strictObject({
 });
 
 /** The routes of the log. */
-export function logRoutes(context: NodeContext): Route[] {
+function logRoutes(node: LocalNode): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -337,7 +321,7 @@ export function logRoutes(context: NodeContext): Route[] {
       summary: "Append an entry",
       body: jsonBody(APPEND_BODY),
       answers: jsonAnswers(LOG_APPEND_RESPONSE, [201]),
-      handle: ({ body }, call) => append(context, body, call),
+      handle: ({ body }, call) => append(node, body, call),
     }),
     defineRoute({
       method: "GET",
@@ -353,7 +337,7 @@ export function logRoutes(context: NodeContext): Route[] {
         ...STALE,
       },
       answers: jsonAnswers(LOG_ENTRIES_RESPONSE),
-      handle: ({ query }) => range(context, query),
+      handle: ({ query }) => range(node, query),
     }),
     defineRoute({
       method: "GET",
@@ -371,7 +355,7 @@ export function logRoutes(context: NodeContext): Route[] {
         ),
       },
       answers: jsonAnswers(LOG_WAIT_RESPONSE),
-      handle: ({ query }, call) => wait(context, query, call),
+      handle: ({ query }, call) => wait(node, query, call),
     }),
     defineRoute({
       method: "GET",
@@ -381,13 +365,13 @@ export function logRoutes(context: NodeContext): Route[] {
       params: { index: integerParameter("The entry's index", { min: 1 }) },
       query: STALE,
       answers: jsonAnswers(LOG_ENTRY_RESPONSE),
-      handle: ({ params, query }) => read(context, params.index, query.stale),
+      handle: ({ params, query }) => read(node, params.index, query.stale),
     }),
   ];
 }
 
 async function append(
-  context: NodeContext,
+  node: LocalNode,
   body: v.InferOutput<typeof APPEND_BODY>,
   call: RouteCall,
 ): Promise<RouteResponse> {
@@ -395,12 +379,10 @@ async function append(
   if (bytes === undefined) {
     throw new Problem("bad_request", "data: send data or data_base64");
   }
-  const data = encodeLogOperation({
-    type: "append",
-    data: byteStringToBytes(bytes),
-  });
-  const result = decodeLogResult(
-    await proposeForCall(context, call, "log", data),
+  const result = await appendToLog(
+    node,
+    byteStringToBytes(bytes),
+    (data) => node.proposer.proposeOnce(REPLICATED_LOG, data, call),
   );
   if (result.type === "refused") {
     throw new Problem("bad_request", result.message);
@@ -409,20 +391,16 @@ async function append(
 }
 
 async function read(
-  context: NodeContext,
+  node: LocalNode,
   index: number,
   stale: boolean,
 ): Promise<RouteResponse> {
-  const { log } = context.machine;
-  const { data, first, last } = await readWithConsistency(
-    context,
-    stale,
-    () => ({
-      data: log.read(index),
-      first: log.firstPosition(),
-      last: log.lastPosition(),
-    }),
-  );
+  const { log } = node.state(REPLICATED_LOG);
+  const { data, first, last } = await node.readAt(stale, () => ({
+    data: log.read(index),
+    first: log.firstPosition(),
+    last: log.lastPosition(),
+  }));
   if (data) {
     return respondWith(
       LOG_ENTRY_RESPONSE,
@@ -438,15 +416,15 @@ async function read(
 }
 
 async function range(
-  context: NodeContext,
+  node: LocalNode,
   { from, limit, stale }: {
     readonly from: number;
     readonly limit: number;
     readonly stale: boolean;
   },
 ): Promise<RouteResponse> {
-  const { log } = context.machine;
-  const answer = await readWithConsistency(context, stale, () => ({
+  const { log } = node.state(REPLICATED_LOG);
+  const answer = await node.readAt(stale, () => ({
     entries: log.readRange(from, { limit }).map(entryToJson),
     first_index: log.firstPosition(),
     last_index: log.lastPosition(),
@@ -455,16 +433,15 @@ async function range(
 }
 
 async function wait(
-  context: NodeContext,
+  node: LocalNode,
   { index, timeout_ms: timeoutMs }: {
     readonly index: number;
     readonly timeout_ms: number;
   },
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const { log } = context.machine;
-  const arrived = await whenApplied(
-    context,
+  const { log } = node.state(REPLICATED_LOG);
+  const arrived = await node.waitFor(
     () => log.lastPosition() >= index,
     timeoutMs,
     call.request.signal,
@@ -509,25 +486,25 @@ export function requireKeys(
 
 /** @throws {Problem} If a lease has keys beyond the caller's prefix. */
 export function requireLease(
-  { machine }: NodeContext,
+  { machine }: LocalNode,
   identity: CallerIdentity,
   id: number,
 ): void {
   if (!identity.prefix) return;
-  for (const key of machine.kv.lease(id)?.keys ?? []) {
+  for (const key of machine.get(KV).lease(id)?.keys ?? []) {
     requireKeys(identity, { key });
   }
 }
 
 /** @throws {Problem} If an operation reads or changes anything beyond the caller's prefix. */
 function requireOperation(
-  context: NodeContext,
+  node: LocalNode,
   identity: CallerIdentity,
   operation: KvOperation,
 ): void {
   if (!identity.prefix) return;
   if (operation.type === "lease_revoke" || operation.type === "lease_renew") {
-    return requireLease(context, identity, operation.id);
+    return requireLease(node, identity, operation.id);
   }
   const parts = operation.type === "transaction"
     ? [...operation.comparisons, ...operation.success, ...operation.failure]
@@ -535,19 +512,7 @@ function requireOperation(
   for (const part of parts) {
     if ("key" in part) requireKeys(identity, part);
     if ("lease" in part && part.lease) {
-      requireLease(context, identity, part.lease);
+      requireLease(node, identity, part.lease);
     }
   }
-}
-
-/** Runs a linearizable read, or a local read if `stale` is set. */
-export async function readWithConsistency<T>(
-  context: NodeContext,
-  stale: boolean,
-  query: () => T,
-): Promise<T> {
-  if (stale) requireJoined(context);
-  else requireMember(context);
-  const consistency = stale ? "stale" : "linearizable";
-  return await context.raft.read(query, { consistency });
 }

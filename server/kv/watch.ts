@@ -1,6 +1,6 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import type { RaftServer } from "../../raft/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
-import { type NodeContext, requireMember } from "../context.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -15,10 +15,12 @@ import type {
   RouteResponse,
 } from "../platform/http/route.ts";
 import { followStream, type StreamListener } from "../platform/http/streams.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import type { KvRevision } from "./machine.ts";
 import { type KvRange, prefixRange } from "./operation.ts";
-import { kvRecordToJson, readWithConsistency, requireKeys } from "./routes.ts";
+import { kvRecordToJson, requireKeys } from "./routes.ts";
 import type { KvChangeJson } from "./schemas.ts";
+import { KV } from "./state.ts";
 import type { KvChange } from "./store.ts";
 
 /** The delay before a client reconnects. */
@@ -29,7 +31,7 @@ export const MAX_WATCHERS = 2000;
 const PROGRESS_INTERVAL_MS = 5000;
 
 /** The route that watches keys. */
-export function watchRoutes(context: NodeContext, hub: WatchHub): Route[] {
+export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return [
     defineRoute({
       method: "GET",
@@ -56,13 +58,13 @@ export function watchRoutes(context: NodeContext, hub: WatchHub): Route[] {
           schema: null,
         },
       },
-      handle: ({ query }, call) => watch(context, hub, query, call),
+      handle: ({ query }, call) => watch(node, hub, query, call),
     }),
   ];
 }
 
 async function watch(
-  context: NodeContext,
+  node: LocalNode,
   hub: WatchHub,
   { prefix, key, from, previous }: {
     readonly prefix: string;
@@ -86,7 +88,7 @@ async function watch(
   const after = known === null
     ? from === null ? null : from - 1
     : parseIntegerParameter("Last-Event-ID", known);
-  const start = await resolveWatchStart(context, after);
+  const start = await resolveWatchStart(node, after);
   if (start.kind === "compacted") throw compactedProblem(start.oldest);
   const stream = hub.watch<ServerSentEventMessage>({
     ...range,
@@ -110,22 +112,18 @@ type WatchStart =
 /**
  * Finds where a watch begins.
  *
- * @param context The node.
+ * @param node The node.
  * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
  * watch misses no later change and reports none that was acknowledged before the call.
  */
 export async function resolveWatchStart(
-  context: NodeContext,
+  node: LocalNode,
   after: number | null,
 ): Promise<WatchStart> {
-  requireMember(context);
-  const { kv } = context.machine;
+  node.requireMember();
+  const kv = node.state(KV);
   if (after === null) {
-    const revision = await readWithConsistency(
-      context,
-      false,
-      () => kv.revision(),
-    );
+    const revision = await node.read(() => kv.revision());
     return { kind: "after", after: revision };
   }
   const oldest = kv.oldestRevision();
@@ -198,19 +196,6 @@ function endEvent(end: WatchEnd): ServerSentEventMessage {
   return { event: "compacted", data };
 }
 
-/** The parts of the node that watches use. */
-type WatchContext =
-  & Pick<NodeContext, "stage" | "stopSignal">
-  & {
-    readonly raft: Pick<NodeContext["raft"], "onChange">;
-    readonly machine: {
-      readonly kv: Pick<
-        NodeContext["machine"]["kv"],
-        "changes" | "revision" | "oldestRevision"
-      >;
-    };
-  };
-
 /** Why the server ended a watch. */
 export type WatchEnd =
   /** The watcher fell behind. `oldest` is the first revision that this node retains. */
@@ -247,153 +232,109 @@ export interface WatcherView {
   readonly through: number;
 }
 
-/** Serves watchers. Each is only a cursor into the store's history, without a queue. */
-export interface WatchHub {
-  /** Begins a watch. */
-  watch<T>(options: KeyWatchOptions<T>): ReadableStream<T>;
-  /** The number of watchers. */
-  size(): number;
-  /** All watchers, oldest first. */
-  list(): readonly WatcherView[];
-}
-
 interface Watcher extends StreamListener {
   readonly at: WatcherView;
 }
 
-interface WatchHubState {
-  readonly context: WatchContext;
-  readonly watchers: Set<Watcher>;
-  nextId: number;
-  /** Stops listening for changes; null while there are no watchers. */
-  unsubscribe: (() => void) | null;
-}
+/** Serves watchers. Each is only a cursor into the store's history, without a queue. */
+export class WatchHub {
+  readonly #node: WatchedNode;
+  readonly #watchers = new Set<Watcher>();
+  #nextId = 1;
+  /** The hub listens for changes only while it has watchers. */
+  #unsubscribe: (() => void) | null = null;
 
-/**
- * Creates the hub. It listens for changes only while it has watchers.
- *
- * @param context The node.
- */
-export function createWatchHub(context: WatchContext): WatchHub {
-  const hub: WatchHubState = {
-    context,
-    watchers: new Set(),
-    nextId: 1,
-    unsubscribe: null,
-  };
-  return {
-    size: () => hub.watchers.size,
-    list: () => [...hub.watchers].map(({ at }) => ({ ...at })),
-    watch: (options) => {
-      if (hub.watchers.size >= MAX_WATCHERS) {
-        throw new Problem(
-          "busy",
-          `${MAX_WATCHERS} watchers are served; end some, or watch another node`,
-          { headers: { "retry-after": "1" } },
-        );
-      }
-      return createWatch(hub, options);
-    },
-  };
-}
+  constructor(node: WatchedNode) {
+    this.#node = node;
+  }
 
-function addWatcher(hub: WatchHubState, watcher: Watcher): void {
-  hub.watchers.add(watcher);
-  hub.unsubscribe ??= listen(hub);
-}
+  /** All watchers, oldest first. */
+  list(): WatcherView[] {
+    return [...this.#watchers].map(({ at }) => ({ ...at }));
+  }
 
-function removeWatcher(hub: WatchHubState, watcher: Watcher): void {
-  hub.watchers.delete(watcher);
-  if (hub.watchers.size > 0) return;
-  hub.unsubscribe?.();
-  hub.unsubscribe = null;
-}
-
-function listen({ context, watchers }: WatchHubState): () => void {
-  const { raft, machine, stopSignal } = context;
-  let last = machine.kv.revision();
-  const all = (): void => {
-    for (const watcher of [...watchers]) watcher.changed();
-  };
-  const forget = raft.onChange(() => {
-    const revision = machine.kv.revision();
-    if (revision === last) return;
-    last = revision;
-    all();
-  });
-  const timer = setInterval(() => {
-    for (const watcher of [...watchers]) watcher.tick();
-  }, PROGRESS_INTERVAL_MS);
-  stopSignal.addEventListener("abort", all);
-  return () => {
-    forget();
-    clearInterval(timer);
-    stopSignal.removeEventListener("abort", all);
-  };
-}
-
-function createWatch<T>(
-  hub: WatchHubState,
-  options: KeyWatchOptions<T>,
-): ReadableStream<T> {
-  const { format, signal } = options;
-  const at = { id: hub.nextId++, told: 0, through: options.after };
-  return followStream({
-    signal,
-    first: format.started(at.through),
-    keepAlive: () => format.progress(at.through),
-    mustEnd: () => {
-      const reason = endReasonOf(hub, at.through);
-      return reason && format.ended(reason);
-    },
-    next: (end) => {
-      const batch = nextBatch(hub, options, at.through);
-      if (batch.end) end(format.ended(batch.end));
-      at.through = batch.through;
-      at.told += batch.chunks.length;
-      return batch.chunks;
-    },
-    subscribe: (listener) => {
-      const watcher = { ...listener, at };
-      addWatcher(hub, watcher);
-      return () => removeWatcher(hub, watcher);
-    },
-  });
-}
-
-/** Why a watch at revision `through` must end; null if it can continue. */
-function endReasonOf(
-  { context }: WatchHubState,
-  through: number,
-): WatchEnd | null {
-  const { stopSignal, stage, machine } = context;
-  if (stopSignal.aborted || stage() === "removed") return { kind: "stopping" };
-  const oldest = machine.kv.oldestRevision();
-  return through + 1 < oldest ? { kind: "compacted", oldest } : null;
-}
-
-interface WatchBatch<T> {
-  readonly chunks: readonly T[];
-  readonly through: number;
-  readonly end: WatchEnd | null;
-}
-
-/** Returns the next chunks. Skips filtered revisions until there is a chunk or the history ends. */
-function nextBatch<T>(
-  { context: { machine: { kv } } }: WatchHubState,
-  { key, rangeEnd, format }: KeyWatchOptions<T>,
-  after: number,
-): WatchBatch<T> {
-  let through = after;
-  while (true) {
-    const next = kv.changes({ key, rangeEnd, after: through });
-    if (next.type === "compacted") {
-      const end = { kind: "compacted", oldest: next.oldest } as const;
-      return { chunks: [], through, end };
+  watch<T>(
+    { key, rangeEnd, after, format, signal }: KeyWatchOptions<T>,
+  ): ReadableStream<T> {
+    if (this.#watchers.size >= MAX_WATCHERS) {
+      throw new Problem(
+        "busy",
+        `${MAX_WATCHERS} watchers are served; end some, or watch another node`,
+        { headers: { "retry-after": "1" } },
+      );
     }
-    through = next.through;
-    const chunks = next.revisions.flatMap((one) => format.revision(one) ?? []);
-    const isAll = through >= kv.revision();
-    if (isAll || chunks.length > 0) return { chunks, through, end: null };
+    const node = this.#node;
+    const kv = node.state(KV);
+    const at = { id: this.#nextId++, told: 0, through: after };
+    return followStream({
+      signal,
+      first: format.started(after),
+      keepAlive: () => format.progress(at.through),
+      mustEnd: () => {
+        if (node.signal.aborted || node.stage === "removed") {
+          return format.ended({ kind: "stopping" });
+        }
+        const oldest = kv.oldestRevision();
+        return at.through + 1 < oldest
+          ? format.ended({ kind: "compacted", oldest })
+          : null;
+      },
+      // Skips filtered revisions until there is a message or the history ends.
+      next: (end) => {
+        while (true) {
+          const next = kv.changes({ key, rangeEnd, after: at.through });
+          if (next.type === "compacted") {
+            end(format.ended({ kind: "compacted", oldest: next.oldest }));
+            return [];
+          }
+          const messages = next.revisions.flatMap((one) =>
+            format.revision(one) ?? []
+          );
+          at.through = next.through;
+          at.told += messages.length;
+          if (messages.length > 0 || at.through >= kv.revision()) {
+            return messages;
+          }
+        }
+      },
+      subscribe: (listener) => {
+        const watcher = { ...listener, at };
+        this.#watchers.add(watcher);
+        this.#unsubscribe ??= this.#listen();
+        return () => {
+          this.#watchers.delete(watcher);
+          if (this.#watchers.size > 0) return;
+          this.#unsubscribe?.();
+          this.#unsubscribe = null;
+        };
+      },
+    });
+  }
+
+  #listen(): () => void {
+    const { raft, signal } = this.#node;
+    const kv = this.#node.state(KV);
+    let last = kv.revision();
+    const tellAll = (): void =>
+      [...this.#watchers].forEach((watcher) => watcher.changed());
+    const unsubscribe = raft.onChange(() => {
+      if (kv.revision() === last) return;
+      last = kv.revision();
+      tellAll();
+    });
+    const timer = setInterval(
+      () => [...this.#watchers].forEach((watcher) => watcher.tick()),
+      PROGRESS_INTERVAL_MS,
+    );
+    signal.addEventListener("abort", tellAll);
+    return () => {
+      unsubscribe();
+      clearInterval(timer);
+      signal.removeEventListener("abort", tellAll);
+    };
   }
 }
+
+type WatchedNode = Pick<LocalNode, "stage" | "signal" | "state"> & {
+  readonly raft: Pick<RaftServer, "onChange">;
+};

@@ -1,14 +1,9 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import type { NodeStage } from "../context.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { NodeStage } from "../platform/local_node.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
-import {
-  createWatchHub,
-  MAX_WATCHERS,
-  type WatchFormat,
-  type WatchHub,
-} from "./watch.ts";
+import { MAX_WATCHERS, type WatchFormat, WatchHub } from "./watch.ts";
 
 /** What a watcher was told, in short. */
 const FORMAT: WatchFormat<string> = {
@@ -37,10 +32,12 @@ function bench(): Bench {
   const tell = (): void => {
     for (const listener of listeners) listener();
   };
-  const hub = createWatchHub({
-    stage: () => stage,
-    stopSignal: stop.signal,
-    machine: { kv },
+  const hub = new WatchHub({
+    get stage(): NodeStage {
+      return stage;
+    },
+    signal: stop.signal,
+    state: <S>() => kv as S,
     raft: {
       onChange: (listener) => {
         listeners.add(listener);
@@ -99,7 +96,7 @@ Deno.test("a watcher is told what was before it came and what comes, once and in
   one.put("d");
   assertEquals(await next, ["3: c", "4: d"]);
   await reader.cancel();
-  assertEquals([one.hub.size(), one.listeners()], [0, 0]);
+  assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
 });
 
 Deno.test("a watcher of a range is told of that alone, and does not fall behind by others", async () => {
@@ -120,7 +117,7 @@ Deno.test("a watcher that does not read is told that it fell behind, and ended",
   const one = bench();
   const reader = watch(one, 0);
   for (let n = 0; n < 20_000; n++) one.put("k");
-  assertEquals([one.hub.size(), one.listeners()], [0, 0]);
+  assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
   assertEquals(await read(reader, 9), ["started 0", "oldest 2", "end"]);
 });
 
@@ -129,7 +126,7 @@ Deno.test("a watcher of what is forgotten is told so at once", async () => {
   for (let n = 0; n < 20_000; n++) one.put("k");
   const reader = watch(one, 5);
   assertEquals(await read(reader, 9), ["started 5", "oldest 3617", "end"]);
-  assertEquals(one.hub.size(), 0);
+  assertEquals(one.hub.list().length, 0);
 });
 
 Deno.test("a watcher from a later revision is told of that one first", async () => {
@@ -158,9 +155,9 @@ Deno.test("a watcher that went is forgotten", async () => {
   const one = bench();
   const gone = new AbortController();
   const reader = watch(one, 0, { signal: gone.signal });
-  assertEquals([one.hub.size(), one.listeners()], [1, 1]);
+  assertEquals([one.hub.list().length, one.listeners()], [1, 1]);
   gone.abort();
-  assertEquals([one.hub.size(), one.listeners()], [0, 0]);
+  assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
   assertEquals(await read(reader, 9), ["started 0", "end"]);
   const late = watch(one, 0, { signal: gone.signal });
   assertEquals(await read(late, 9), ["started 0", "end"]);

@@ -31,10 +31,6 @@ import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { BOOLEAN_TYPE } from "../platform/config/value_types.ts";
 import {
-  dropRootPrivileges,
-  nodeAccount,
-} from "../platform/os/process_control.ts";
-import {
   createConfigFiles,
   makeConfigDirectory,
   type NewConfigFile,
@@ -44,6 +40,7 @@ import {
   generateAuthority,
   generateTlsKey,
 } from "./authority.ts";
+import { dropRootPrivileges, nodeAccount } from "./drop_root.ts";
 import {
   checkHost,
   checkPortsAvailable,

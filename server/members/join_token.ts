@@ -15,7 +15,8 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
-import type { MemberTable } from "../platform/state/members.ts";
+import { valuePart } from "../platform/state/machine.ts";
+import type { MemberTable } from "../platform/state/parts.ts";
 
 /** How long a token is valid by default. */
 export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
@@ -30,6 +31,7 @@ const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{83})@(\S+)$/;
 /** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;
 const MINUTE_MS = 60_000;
+const MAX_NODE_ID = 1000;
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
 export interface JoinToken {
@@ -193,3 +195,59 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
       ? null
       : clockObjection(nowMs - Date.now(), member.id));
 }
+
+/** A join token that has been used. Each takes a node ID for good, which bounds their number. */
+export interface UsedJoinToken {
+  readonly tokenId: string;
+  /** The run of `pgraft init` that used it. Its retries get the same result. */
+  readonly attempt: string;
+  readonly nodeId: number;
+}
+
+/** Uses a token up. */
+export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
+  /** The IDs of current and former members. */
+  readonly takenIds: readonly number[];
+}
+
+/** The result of {@linkcode UseJoinToken}. */
+export type JoinTokenResult =
+  | { readonly kind: "admitted" | "used"; readonly nodeId: number }
+  | { readonly kind: "full" };
+
+/** Uses a token up, and gives its node the lowest ID that no node has had. */
+export function applyJoin(
+  joins: readonly UsedJoinToken[],
+  { tokenId, attempt, takenIds }: UseJoinToken,
+): {
+  readonly joins: readonly UsedJoinToken[];
+  readonly result: JoinTokenResult;
+} {
+  const earlier = joins.find((one) => one.tokenId === tokenId);
+  if (earlier) {
+    const kind = earlier.attempt === attempt ? "admitted" : "used";
+    return { joins, result: { kind, nodeId: earlier.nodeId } };
+  }
+  const taken = new Set([...takenIds, ...joins.map(({ nodeId }) => nodeId)]);
+  let nodeId = 1;
+  while (taken.has(nodeId)) nodeId += 1;
+  if (nodeId > MAX_NODE_ID) return { joins, result: { kind: "full" } };
+  return {
+    joins: [...joins, { tokenId, attempt, nodeId }],
+    result: { kind: "admitted", nodeId },
+  };
+}
+
+export const USED_JOIN_TOKENS = valuePart<
+  readonly UsedJoinToken[],
+  UseJoinToken,
+  JoinTokenResult
+>({
+  id: 8,
+  name: "joins",
+  empty: [],
+  apply: (former, use) => {
+    const { joins, result } = applyJoin(former, use);
+    return { state: joins, result };
+  },
+});

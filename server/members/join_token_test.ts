@@ -1,6 +1,9 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import type { X509Certificate } from "node:crypto";
 import { freePort } from "../../tests/kits/base/ports.ts";
+import { applyTo } from "../../tests/kits/server/node_kit.ts";
+import { STATE_PARTS } from "../node.ts";
+import { NodeMachine } from "../platform/state/machine.ts";
 import {
   generateAuthority,
   generateTlsKey,
@@ -16,6 +19,7 @@ import {
   joinTokenKey,
   parseJoinToken,
   pinOf,
+  USED_JOIN_TOKENS,
 } from "./join_token.ts";
 
 const authority = generateAuthority();
@@ -115,3 +119,27 @@ for (
     assert(!seen.join().includes("private-host"));
   });
 }
+
+function use(machine: NodeMachine, tokenId: string, attempt: string): unknown {
+  return applyTo(machine, USED_JOIN_TOKENS, {
+    tokenId,
+    attempt,
+    takenIds: [1, 3],
+  });
+}
+
+Deno.test("a join token admits one attempt with an ID of its own, also after a snapshot", () => {
+  const [first, restored] = [
+    new NodeMachine(STATE_PARTS),
+    new NodeMachine(STATE_PARTS),
+  ];
+  assertEquals(use(first, "a", "x"), { kind: "admitted", nodeId: 2 });
+  const restore = restored.restoreFromSnapshot(1);
+  for (const piece of first.createSnapshot(1)) restore.piece(piece);
+  restore.done();
+  for (const machine of [first, restored]) {
+    assertEquals(use(machine, "a", "y"), { kind: "used", nodeId: 2 });
+    assertEquals(use(machine, "a", "x"), { kind: "admitted", nodeId: 2 });
+    assertEquals(use(machine, "b", "y"), { kind: "admitted", nodeId: 4 });
+  }
+});

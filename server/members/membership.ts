@@ -1,216 +1,50 @@
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import {
   formatHostPort,
   messageOf,
   pause,
   readTextFileIfExists,
   removeIfThere,
-  systemClock,
+  withTimeout,
   writePrivateFile,
 } from "../../base/mod.ts";
+import type { NodeId } from "../../raft/mod.ts";
 import {
-  type LogIdentity,
-  RaftError,
-  type RaftServer,
-} from "../../raft/mod.ts";
-import type { LeaderOperation, NodeStage } from "../context.ts";
-import { advertisedRaftAddress, type Node } from "../node.ts";
+  HandshakeRefusedError,
+  WIRE_VERSION,
+} from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import {
-  type CallDeadline,
-  NO_CALL_DEADLINE,
-  Problem,
-} from "../platform/http/problem.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { ownPublicKey, type PeerAccess } from "../platform/peers/access.ts";
-import type { PeerRelay } from "../platform/peers/relay.ts";
-import type { NodeMachine } from "../platform/state/machine.ts";
+import { MEMBER_TABLE, type MemberInfo } from "../platform/state/parts.ts";
 import {
-  beginCall,
-  createPartProposer,
-  proposeStep,
-} from "../platform/state/propose.ts";
+  loadFounders,
+  removeBootstrapFile,
+  saveFounders,
+} from "./bootstrap.ts";
+import {
+  type BootstrapDecision,
+  bootstrapIdOf,
+  type BootstrapPeer,
+  type BootstrapResponse,
+  decideRaftBootstrap,
+  type Founder,
+  foundersOf,
+} from "./bootstrap_decision.ts";
 import { clockObjection, nameObjection } from "./join_token.ts";
-import {
-  executeOnLeader,
-  queryBootstrapState,
-  requestJoin,
-  requestKeyRotation,
-} from "./peer_calls.ts";
-import {
-  encodeSecret,
-  generateNextSecret,
-  makeOwnCertificate,
-} from "./secret.ts";
+import type { Members } from "./members.ts";
+import { keepAuthority, makeOwnCertificate } from "./secret.ts";
 
-const LOG = logger("node");
+/** How often an empty node polls the other founding members. */
+const ASK_INTERVAL_MS = 150;
+
+/** How often a joining node repeats its request. */
+const JOIN_INTERVAL_MS = 500;
+
 /** This file exists once the node knows that it was removed. */
 export const REMOVAL_FILE = "removed.json";
-/** The interval doubles from the first to the longest: peers may be out of reach just after a start. */
-const FIRST_INTERVAL_MS = 1000;
-const LONGEST_INTERVAL_MS = 60_000;
-
-/** The fields of a node that membership changes need. */
-interface MemberNode {
-  readonly config: NodeConfig;
-  readonly identity: Pick<LogIdentity, "incarnation">;
-  readonly raft: RaftServer;
-  readonly machine: NodeMachine;
-  readonly relay: PeerRelay;
-  readonly access: PeerAccess;
-  readonly stopping: AbortController;
-  stage: NodeStage;
-  waitingFor: string | null;
-}
-
-/** Records that this node was removed from the cluster. The mark survives a restart. */
-export function markRemoved(node: MemberNode): void {
-  if (node.stage === "removed") return;
-  node.stage = "removed";
-  node.waitingFor = NODE_REMOVED_MESSAGE;
-  LOG.warning(NODE_REMOVED_MESSAGE);
-  writeRemoval(node.config.node.dataDir, node.identity.incarnation).catch((
-    error,
-  ) =>
-    LOG.warning("Could not save this node's removal to disk", {
-      reason: messageOf(error),
-    })
-  );
-}
-
-/** Returns the configured name unless another member has it. A member must keep serving, so it only warns. */
-export function nameToPublish({ config, raft, machine }: MemberNode): string {
-  const { id, name } = config.node;
-  const table = machine.members();
-  const others = raft.status().members.flatMap((member) =>
-    member.id === id ? [] : table.get(member.id) ?? []
-  );
-  const objection = nameObjection(name, others);
-  if (objection === null) return name;
-  const listedAs = table.get(id)?.name ?? `node${id}`;
-  LOG.warning(objection, { listedAs });
-  return listedAs;
-}
-
-/**
- * Requests a membership change or a leadership transfer from the leader.
- *
- * @param node This node, a member.
- * @param order The request.
- * @param end The deadline for starting the change.
- * @throws {Problem} If the request times out or is refused.
- */
-export async function changeMembers(
-  node: MemberNode,
-  order: LeaderOperation,
-  end: CallDeadline,
-): Promise<void> {
-  await beginCall(createPartProposer(node.raft), end);
-  const { relay, raft, config } = node;
-  await executeOnLeader(relay.http(), raft, config.node.id, order, end);
-}
-
-/**
- * Rotates the key of a member. Established streams stay open.
- *
- * @param node This node, a member.
- * @param id The member.
- * @param end The deadline for starting the change.
- * @throws {Problem} If the member is unreachable.
- */
-export async function rotateMemberKey(
-  node: MemberNode,
-  id: number,
-  end: CallDeadline,
-): Promise<void> {
-  await beginCall(createPartProposer(node.raft), end);
-  if (id === node.config.node.id) return await rotateOwnKey(node, end);
-  const member = node.raft.status().members.find((one) => one.id === id);
-  if (member) return await requestKeyRotation(node.relay.http(), member, end);
-  throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-}
-
-async function rotateOwnKey(
-  node: MemberNode,
-  end: CallDeadline,
-): Promise<void> {
-  const { id } = node.config.node;
-  const key = await node.access.keyRing().next(listedKey(node));
-  const order = { kind: "rekey", id, key } as const;
-  await executeOnLeader(node.relay.http(), node.raft, id, order, end);
-  LOG.info("This node's member key was rotated");
-}
-
-/**
- * Blocks joins while `run` runs, then rotates the cluster secret. A removed member must not rejoin with the old
- * secret, nor learn the new one before its removal.
- *
- * @param node This node, a member.
- * @param run The work to do while joins are blocked.
- * @param end The deadline for starting the change.
- * @returns What `run` returns.
- */
-export async function withJoinsBlocked<T>(
-  node: MemberNode,
-  run: () => Promise<T>,
-  end: CallDeadline,
-): Promise<T> {
-  try {
-    await proposeSecret(node, "", end);
-  } catch (error) {
-    // The block may still be committed. Lift it in the background.
-    const isOpen = error instanceof RaftError &&
-      error.code === "outcome_unknown";
-    if (isOpen) void unblockJoins(node);
-    throw error;
-  }
-  try {
-    return await run();
-  } finally {
-    await unblockJoins(node);
-  }
-}
-
-/** Allows joins again. There is no deadline: joins must not stay blocked because the client is gone. */
-async function unblockJoins(node: MemberNode): Promise<void> {
-  try {
-    await rotateClusterSecret(node, NO_CALL_DEADLINE);
-  } catch (error) {
-    // This node may be the removed member.
-    LOG.warning(
-      "Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member",
-      { reason: messageOf(error) },
-    );
-  }
-}
-
-/**
- * Rotates the cluster secret, so that no node can join with the old one. Members do not need the secret.
- *
- * @param node This node, a member.
- * @param end The deadline for starting the change.
- */
-export async function rotateClusterSecret(
-  node: MemberNode,
-  end: CallDeadline,
-): Promise<void> {
-  await proposeSecret(node, await generateNextSecret(node.config), end);
-  LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
-}
-
-async function proposeSecret(
-  { raft }: MemberNode,
-  secret: string,
-  end: CallDeadline,
-): Promise<void> {
-  const step = { part: "settings", data: encodeSecret(secret) } as const;
-  await proposeStep(createPartProposer(raft), step, end);
-}
-
-function listedKey({ raft, config }: MemberNode): string | undefined {
-  const { members } = raft.status().configuration;
-  return members.find(({ id }) => id === config.node.id)?.key;
-}
 
 interface Removal {
   readonly incarnation: number;
@@ -220,100 +54,369 @@ interface Removal {
 const NODE_REMOVED_MESSAGE =
   "The node was removed: on its machine, pgraft rejoin makes it a new member and pgraft wipe deletes its data";
 
-/**
- * Returns a node's initial stage. A removed node logs its removal and contacts no peer.
- *
- * @param directory The node's directory.
- * @param log The identity of the Raft log. An empty log belongs to no cluster yet.
- * @param relay The peer transport, which is silenced for a removed node.
- */
-export async function stageAtStart(
-  directory: string,
-  log: {
-    readonly identity: Pick<LogIdentity, "incarnation">;
-    readonly isEmpty: boolean;
-  },
-  relay: Pick<PeerRelay, "silence">,
-): Promise<{ stage: NodeStage; waitingFor: string | null }> {
-  if (log.isEmpty) {
-    // The node was emptied by hand. A stale record would let `pgraft wipe` delete the member that it becomes.
-    await removeIfThere(join(directory, REMOVAL_FILE));
-    return { stage: "founding", waitingFor: "The node has just started" };
-  }
-  const text = await readTextFileIfExists(join(directory, REMOVAL_FILE));
-  const removal: Removal | null = text === null ? null : JSON.parse(text);
-  if (removal?.incarnation === log.identity.incarnation) {
-    LOG.warning(NODE_REMOVED_MESSAGE);
-    relay.silence();
-    return { stage: "removed", waitingFor: NODE_REMOVED_MESSAGE };
-  }
-  // Raft has no status until it has read its log.
-  return { stage: "starting", waitingFor: "The node is reading its Raft log" };
-}
+/** The interval doubles from the first to the longest: peers may be out of reach just after a start. */
+const FIRST_INTERVAL_MS = 1000;
 
-/**
- * Persists the node's removal. Otherwise removed members could meet later and form a majority of an old
- * configuration.
- *
- * @param directory The node's directory.
- * @param incarnation The incarnation that was removed.
- */
-async function writeRemoval(
-  directory: string,
-  incarnation: number,
-): Promise<void> {
-  const removal: Removal = { incarnation };
-  await writePrivateFile(
-    join(directory, REMOVAL_FILE),
-    `${JSON.stringify(removal)}\n`,
-  );
-}
+const LONGEST_INTERVAL_MS = 60_000;
 
-/**
- * Looks for members at their addresses in `cluster.members`. If a majority has moved, there is no leader to record
- * the new addresses. The setting may be outdated, so an address counts only if that very member answers there.
- */
-export async function findMovedMembers(node: Node): Promise<void> {
-  const { config, raft, relay, access, stopping } = node;
-  if (raft.leadership().leaderId !== 0) return;
-  await Promise.all(config.cluster.members.map(async (listed) => {
-    const { id } = listed;
-    const address = formatHostPort(listed.address);
-    const member = access.membership.memberOf(id);
-    if (!member || id === config.node.id) return;
-    if (address === (relay.movedTo(id) ?? member.address)) return;
-    try {
-      const found = await queryBootstrapState(
-        relay.http(),
-        { id, address },
-        stopping.signal,
-      );
-      if (found.incarnation !== member.incarnation) return;
-      relay.learnMove(member, address);
-      LOG.info("Found a member at a new address", { peer: id, address });
-    } catch (error) {
-      LOG.debug("A member is not at its address in cluster.members", {
-        peer: id,
-        reason: messageOf(error),
-      });
+/** The retry interval for publishing this node's member info. */
+const PUBLISH_RETRY_MS = 500;
+/** How many progress messages are remembered, to avoid logging them twice. */
+const MAX_LOGGED_MESSAGES = 64;
+const LOG = logger("node");
+
+/** This node's own way into the cluster, and out of it: bootstrap or join, registration, upkeep and removal. */
+export class OwnMembership {
+  readonly #members: Members;
+  readonly #node: LocalNode;
+  readonly #logged = new Set<string>();
+  #isEmpty = false;
+  /** Nodes that disagree on it must not bootstrap together. */
+  #bootstrapName = "";
+
+  constructor(members: Members) {
+    this.#members = members;
+    const node = this.#node = members.node;
+    node.peers.on.removed = () => {
+      node.peers.silence();
+      this.markRemoved();
+    };
+  }
+
+  /** Opens the Raft log and the peer port. A node that knows of its removal contacts no peer. */
+  async open(): Promise<void> {
+    const node = this.#node;
+    const { cluster, node: { dataDir } } = node.config;
+    const { identity: { clusterId, incarnation }, isEmpty } = await node.raft
+      .initialize();
+    node.incarnation = incarnation;
+    this.#isEmpty = isEmpty;
+    this.#bootstrapName = cluster.adopt ? `${clusterId}, adopting` : clusterId;
+    const founded = isEmpty ? null : await loadFounders(dataDir) ?? [];
+    await node.peers.loadKeys();
+    this.#publishBootstrap(
+      founded ? bootstrapIdOf(clusterId, founded) : "",
+      founded,
+    );
+    const path = join(dataDir, REMOVAL_FILE);
+    // After the node was emptied by hand, a stale record would let `pgraft wipe` delete the member that it becomes.
+    if (isEmpty) await removeIfThere(path);
+    const removal: Removal | null = JSON.parse(
+      await readTextFileIfExists(path) ?? "null",
+    );
+    if (removal?.incarnation === incarnation) {
+      node.peers.silence();
+      this.#enterRemoved();
+    } else {
+      node.stage = isEmpty ? "founding" : "starting";
+      node.waitingFor = isEmpty
+        ? "The node has just started"
+        : "The node is reading its Raft log";
     }
-  }));
-}
+    await this.#members.listen();
+  }
 
-/** After an address change the leader cannot reach this node, so the node reports its new address. */
-export async function announceAddress(node: Node): Promise<void> {
-  const { config, raft, identity: { incarnation }, relay, stopping } = node;
-  const { id } = config.node;
-  const address = formatHostPort(advertisedRaftAddress(config));
-  const own = raft.status().members.find((member) => member.id === id);
-  if (!own || own.address === address) return;
-  const key = ownPublicKey(node.access);
-  const request = { kind: "join", id, incarnation, address, key } as const;
-  const movedLeader = relay.movedTo(raft.leadership().leaderId);
-  if (movedLeader === null) {
-    await executeOnLeader(relay.http(), raft, id, request, NO_CALL_DEADLINE);
-  } else await requestJoin(relay.http(), movedLeader, request, stopping.signal);
-  LOG.info("Published this node's new address", { address });
+  /** Bootstraps the cluster if there is none, and starts the Raft server, unless the node stops first. */
+  async startRaft(): Promise<void> {
+    const node = this.#node;
+    if (this.#isEmpty && !await this.#bootstrap()) return;
+    await removeBootstrapFile(node.config);
+    await node.raft.start();
+    node.raftRuns = true;
+  }
+
+  /** Asks to join until this node is a member. Returns false if it stops first. */
+  async join(): Promise<boolean> {
+    const node = this.#node;
+    const { config, raft, clock, signal } = node;
+    if (!node.raftRuns) return false;
+    // Also a node that stopped after it was added, but before it received the membership.
+    if (raft.status().members.length === 0) {
+      node.stage = "joining";
+      LOG.info("Joining a cluster", { cluster: node.clusterName });
+      const addresses = [
+        ...config.cluster.join.map(formatHostPort),
+        ...this.#otherFounders().map(({ address }) => address),
+      ];
+      for (let at = 0; !signal.aborted && !this.#isListed(); at++) {
+        const address = addresses[at % addresses.length];
+        if (!address) break;
+        try {
+          node.peers.learnMembers(
+            await this.#members.requestJoin(address, {
+              name: node.name,
+              nowMs: Date.now(),
+            }),
+          );
+          this.#progress(`Join accepted by ${address}; waiting for the leader`);
+        } catch (error) {
+          if (!signal.aborted) {
+            this.#progress(
+              `Requesting to join through ${address}: ${messageOf(error)}`,
+            );
+          }
+        }
+        await pause(clock, JOIN_INTERVAL_MS, signal);
+      }
+    }
+    if (this.#isListed()) await keepAuthority(config);
+    if (signal.aborted) return false;
+    // The node may already know that it was removed.
+    if (node.stage === "removed") return true;
+    node.stage = "running";
+    node.waitingFor = null;
+    return true;
+  }
+
+  /** Publishes this node's addresses, name and version, unless the cluster has them. */
+  async register(): Promise<void> {
+    const node = this.#node;
+    const { id, kind, version, apiAddress: api, raft, clock, signal } = node;
+    while (!signal.aborted && node.stage === "running") {
+      try {
+        await this.#findMovedMembers();
+        await this.#announceAddress();
+        await raft.read(() => {});
+        const info: MemberInfo = {
+          id,
+          name: this.#nameToPublish(),
+          api,
+          kind,
+          version,
+          protocol: WIRE_VERSION,
+        };
+        if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) {
+          await node.internal.propose(MEMBER_TABLE, info);
+        }
+        return;
+      } catch (error) {
+        LOG.debug("Could not publish this node's member info yet", {
+          reason: messageOf(error),
+        });
+        const { promise, resolve } = Promise.withResolvers<void>();
+        const unsubscribe = raft.onChange(() => resolve());
+        await withTimeout(promise, {
+          clock,
+          timeoutMs: PUBLISH_RETRY_MS,
+          signal,
+        });
+        unsubscribe();
+      }
+    }
+  }
+
+  /** Renews the node's certificate and compares its clock with its peers', until it stops. A problem is logged once. */
+  async runUpkeep(): Promise<void> {
+    const { config, clock, signal } = this.#node;
+    let logged: (string | null)[] = [];
+    for (
+      let ms = FIRST_INTERVAL_MS;;
+      ms = Math.min(2 * ms, LONGEST_INTERVAL_MS)
+    ) {
+      await pause(clock, ms, signal);
+      if (signal.aborted) return;
+      const problems = [
+        await tryToRenewCertificate(config),
+        ...await this.#compareClocks(),
+      ];
+      for (const problem of problems) {
+        if (problem !== null && !logged.includes(problem)) LOG.warning(problem);
+      }
+      logged = problems;
+    }
+  }
+
+  /** The mark survives a restart. Otherwise removed members could meet later, and form a majority of an old configuration. */
+  markRemoved(): void {
+    const { stage, incarnation, config } = this.#node;
+    if (stage === "removed") return;
+    this.#enterRemoved();
+    writePrivateFile(
+      join(config.node.dataDir, REMOVAL_FILE),
+      `${JSON.stringify({ incarnation } satisfies Removal)}\n`,
+    )
+      .catch((error) =>
+        LOG.warning("Could not save this node's removal to disk", {
+          reason: messageOf(error),
+        })
+      );
+  }
+
+  #enterRemoved(): void {
+    this.#node.stage = "removed";
+    this.#node.waitingFor = NODE_REMOVED_MESSAGE;
+    LOG.warning(NODE_REMOVED_MESSAGE);
+  }
+
+  #isListed(): boolean {
+    const { id, incarnation, raft } = this.#node;
+    return raft.status().members.some((one) =>
+      one.id === id && one.incarnation === incarnation
+    );
+  }
+
+  #founders(): BootstrapPeer[] {
+    return this.#node.config.cluster.members.map(({ id, address }) => ({
+      id,
+      address: formatHostPort(address),
+    }));
+  }
+
+  #otherFounders(): BootstrapPeer[] {
+    return this.#founders().filter(({ id }) => id !== this.#node.id);
+  }
+
+  #publishBootstrap(
+    foundingId: string,
+    founded: readonly Founder[] | null,
+  ): void {
+    const { incarnation, peers } = this.#node;
+    this.#members.bootstrapState = {
+      incarnation,
+      key: peers.publicKey,
+      foundingId,
+      founded,
+    };
+  }
+
+  /** Bootstraps with the other founders if all are empty (R34), or finds that the cluster exists. False if the node stops. */
+  async #bootstrap(): Promise<boolean> {
+    const { config, raft, clock, signal } = this.#node;
+    const [name, listed] = [this.#bootstrapName, this.#founders()];
+    const { kind: _, ...own } = this.#members.joinRequest();
+    if (listed.length === 0) return true;
+    while (!signal.aborted) {
+      const refusals = new Map<NodeId, string>();
+      const answers = await this.#queryFounders(refusals);
+      const decision = decideRaftBootstrap(name, own, listed, answers);
+      if (decision.kind === "wiped") return true;
+      if (decision.kind === "found") {
+        await saveFounders(config.node.dataDir, decision.founders);
+        await raft.bootstrap(decision.founders);
+        this.#publishBootstrap(
+          bootstrapIdOf(name, decision.founders),
+          decision.founders,
+        );
+        this.#node.waitingFor = null;
+        return true;
+      }
+      const founders = foundersOf(own, this.#otherFounders(), answers);
+      this.#publishBootstrap(
+        founders.length === answers.size + 1
+          ? bootstrapIdOf(name, founders)
+          : "",
+        null,
+      );
+      this.#progress(describeWait(decision, refusals));
+      await pause(clock, ASK_INTERVAL_MS, signal);
+    }
+    return false;
+  }
+
+  /** Collects the reasons of refusals in `refusals`. */
+  async #queryFounders(
+    refusals: Map<NodeId, string>,
+  ): Promise<Map<NodeId, BootstrapResponse | null>> {
+    return new Map(
+      await Promise.all(
+        this.#otherFounders().map(async (member) => {
+          try {
+            const answer = await this.#members.queryBootstrap(member);
+            const objection = objectionTo(member.id, answer, this.#node.name);
+            if (objection === null) return [member.id, answer] as const;
+            refusals.set(member.id, objection);
+          } catch (error) {
+            if (error instanceof HandshakeRefusedError) {
+              refusals.set(member.id, error.message);
+            }
+          }
+          return [member.id, null] as const;
+        }),
+      ),
+    );
+  }
+
+  /** Several peers are asked in turn, so each distinct message is logged once. */
+  #progress(waitingFor: string): void {
+    this.#node.waitingFor = waitingFor;
+    if (this.#logged.has(waitingFor)) return;
+    if (this.#logged.size === MAX_LOGGED_MESSAGES) this.#logged.clear();
+    this.#logged.add(waitingFor);
+    LOG.info(waitingFor);
+  }
+
+  /** The configured name, unless another member has it. A member must keep serving, so it only warns. */
+  #nameToPublish(): string {
+    const node = this.#node;
+    const objection = nameObjection(
+      node.name,
+      node.otherMembers().flatMap(({ id }) =>
+        node.state(MEMBER_TABLE).get(id) ?? []
+      ),
+    );
+    if (objection === null) return node.name;
+    LOG.warning(objection, { listedAs: node.nameOf(node.id) });
+    return node.nameOf(node.id);
+  }
+
+  /**
+   * Looks for members at their addresses in `cluster.members`. If a majority has moved, there is no leader to record
+   * the new addresses. The setting may be outdated, so an address counts only if that very member answers there.
+   */
+  async #findMovedMembers(): Promise<void> {
+    const { raft, peers } = this.#node;
+    if (raft.leadership().leaderId !== 0) return;
+    await Promise.all(
+      this.#otherFounders().map(async ({ id, address }) => {
+        const member = peers.membership.memberOf(id);
+        if (!member || address === (peers.movedTo(id) ?? member.address)) {
+          return;
+        }
+        try {
+          if (
+            (await this.#members.queryBootstrap({ id, address }))
+              .incarnation !== member.incarnation
+          ) return;
+          peers.learnMove(member, address);
+          LOG.info("Found a member at a new address", { peer: id, address });
+        } catch (error) {
+          LOG.debug("A member is not at its address in cluster.members", {
+            peer: id,
+            reason: messageOf(error),
+          });
+        }
+      }),
+    );
+  }
+
+  /** After an address change the leader cannot reach this node, so the node reports its new address. */
+  async #announceAddress(): Promise<void> {
+    const { id, raft, peers, raftAddress: address } = this.#node;
+    const own = raft.status().members.find((member) => member.id === id);
+    if (!own || own.address === address) return;
+    const movedLeader = peers.movedTo(raft.leadership().leaderId);
+    if (movedLeader === null) {
+      await this.#members.onLeader(
+        this.#members.joinRequest(),
+        NO_CALL_DEADLINE,
+      );
+    } else await this.#members.requestJoin(movedLeader);
+    LOG.info("Published this node's new address", { address });
+  }
+
+  async #compareClocks(): Promise<(string | null)[]> {
+    if (this.#node.stage !== "running") return [];
+    return await Promise.all(
+      this.#node.otherMembers().map(async (member) => {
+        const answer = await this.#members.queryBootstrap(member).catch(() =>
+          null
+        );
+        return answer?.nowMs === undefined
+          ? null
+          : clockObjection(Date.now() - answer.nowMs, member.id);
+      }),
+    );
+  }
 }
 
 /** Returns why a due certificate could not be issued, or null. The one that is there may still do. */
@@ -332,42 +435,27 @@ export async function tryToRenewCertificate(
   }
 }
 
-async function compareClocks(
-  { config, access, relay, stopping, stage }: Node,
-): Promise<(string | null)[]> {
-  if (stage !== "running") return [];
-  const peers = access.membership.roster().members.filter(({ id }) =>
-    id !== config.node.id
-  );
-  return await Promise.all(peers.map(async ({ id, address }) => {
-    const answer = await queryBootstrapState(
-      relay.http(),
-      { id, address },
-      stopping.signal,
-    ).catch(() => null);
-    return answer?.nowMs === undefined
-      ? null
-      : clockObjection(Date.now() - answer.nowMs, id);
-  }));
+/** Once the peer has bootstrapped, this node is a member or asks to join. */
+function objectionTo(
+  id: NodeId,
+  { founded, name, nowMs }: BootstrapResponse,
+  ownName: string,
+): string | null {
+  if (founded !== null || nowMs === undefined) return null;
+  return nameObjection(ownName, [{ id, name }]) ??
+    clockObjection(Date.now() - nowMs, id);
 }
 
-/** Renews the node's certificate and compares its clock with its peers', until it stops. A problem is only logged, once. */
-export async function runUpkeep(node: Node): Promise<void> {
-  const { signal } = node.stopping;
-  let logged: (string | null)[] = [];
-  for (
-    let ms = FIRST_INTERVAL_MS;;
-    ms = Math.min(2 * ms, LONGEST_INTERVAL_MS)
-  ) {
-    await pause(systemClock(), ms, signal);
-    if (signal.aborted) return;
-    const problems = [
-      await tryToRenewCertificate(node.config),
-      ...await compareClocks(node),
-    ];
-    for (const problem of problems) {
-      if (problem !== null && !logged.includes(problem)) LOG.warning(problem);
-    }
-    logged = problems;
+function describeWait(
+  { silent, disagreeing }: Extract<BootstrapDecision, { kind: "wait" }>,
+  refusals: ReadonlyMap<NodeId, string>,
+): string {
+  if (silent.length > 0) {
+    const why = [...refusals.values()].map((refusal) => `; ${refusal}`);
+    const who = silent.join(", ");
+    return `Waiting for node ${who} to found the cluster${why.join("")}`;
   }
+  const who = disagreeing.join(", ");
+  return `Waiting for node ${who} to agree on the founding: it has not heard ` +
+    "from all yet, or cluster.members or cluster.adopt differs there";
 }

@@ -1,23 +1,27 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { pause, present, systemClock } from "../../base/mod.ts";
+import {
+  decodeJson,
+  encodeJson,
+  pause,
+  present,
+  systemClock,
+} from "../../base/mod.ts";
 import { createMemoryLogStore, type RaftLogStore } from "../../raft/mod.ts";
-import type { HttpTransport } from "../../raft/transport/mod.ts";
 import {
   groupLeader,
   groupNode,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
+import {
+  callPeersBy,
+  idleNode,
+  runOn,
+} from "../../tests/kits/server/node_kit.ts";
 import { NO_CALL_DEADLINE, Problem } from "../platform/http/problem.ts";
 import {
-  decodeJson,
-  encodeJson,
-  runRpcHandler,
-} from "../platform/peers/calls.ts";
-import {
   executeMembershipRequest,
-  executeOnLeader,
   type MembershipRequest,
-} from "./peer_calls.ts";
+} from "./leader_requests.ts";
 
 const SYNC_MS = 20;
 
@@ -31,7 +35,7 @@ function slowStore(): RaftLogStore {
   };
 }
 
-Deno.test("executeOnLeader() removes the leader, although the successor is slow to commit its first entry", () =>
+Deno.test("the leader is removed, although the successor is slow to commit its first entry", () =>
   withGroup({
     size: 3,
     storeOf: slowStore,
@@ -40,20 +44,26 @@ Deno.test("executeOnLeader() removes the leader, although the successor is slow 
     const { id, server } = await groupLeader(group);
     await server.read(() => {});
 
-    const call: HttpTransport["call"] = async (peer, _name, body) => {
-      const { order } = decodeJson(body) as { order: MembershipRequest };
-      const { server } = groupNode(group, present(peer.id, "an ID"));
-      return encodeJson(
-        await runRpcHandler(() =>
-          executeMembershipRequest(server, order, NO_CALL_DEADLINE)
-        ),
+    const { node, members: changes } = runOn(
+      await idleNode([
+        `--node-id=${id}`,
+        `--cluster-members=${id}@127.0.0.1:7400`,
+      ]),
+      server,
+    );
+    callPeersBy(node, async (peer, _name, body) => {
+      const { request } = decodeJson<{ request: MembershipRequest }>(body);
+      await executeMembershipRequest(
+        groupNode(group, present(peer.id, "an ID")).server,
+        request,
+        NO_CALL_DEADLINE,
       );
-    };
-    await executeOnLeader({ call } as HttpTransport, server, id, {
-      kind: "remove",
-      id,
-      force: false,
-    }, NO_CALL_DEADLINE);
+      return encodeJson({ ok: true });
+    });
+    await changes.onLeader(
+      { kind: "remove", id, force: false },
+      NO_CALL_DEADLINE,
+    );
     const { members } = (await groupLeader(group)).server.status();
     assertEquals(
       members.map((one) => one.id),

@@ -5,7 +5,7 @@ import {
   assertThrows,
 } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { startNode } from "../member.ts";
+import { Node } from "../node.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkPortsAvailable } from "./host_checks.ts";
@@ -66,7 +66,7 @@ Deno.test("a directory that can't be is named with its setting", async () => {
       "postgresql-managed": "false",
     });
     const { message } = await assertRejects(
-      () => startNode(config, "1"),
+      () => Node.start(config, "1"),
       Error,
     );
     assertMatch(message, /^".*pgraft-place-.*can't be this node's directory/);

@@ -18,18 +18,16 @@ import {
   type SingleMemberCluster,
   startSingleMemberCluster,
 } from "../../raft/mod.ts";
-import { createProposer } from "../ha/policy_loop.ts";
 import { CLUSTER_RESPONSE } from "../ha/schemas.ts";
+import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/process_control.ts";
-import { openKeyRing } from "../platform/peers/access.ts";
-import { encodePartOperation } from "../platform/state/envelope.ts";
-import {
-  createNodeMachine,
-  type NodeMachine,
-} from "../platform/state/machine.ts";
-import { lockLocalNode, queryLocalNode } from "./local_node.ts";
-import { encodeSecret, generateNextSecret } from "./secret.ts";
+import { openKeyRing } from "../platform/peers/member_keys.ts";
+import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
+import { CLUSTER_SECRET } from "../platform/state/parts.ts";
+import { proposerOf } from "../platform/state/propose.ts";
+import { lockLocalNode, queryLocalNode } from "./local_commands.ts";
+import { generateNextSecret } from "./secret.ts";
 
 /** How long another member has to answer. */
 const REACH_TIMEOUT_MS = 3000;
@@ -62,12 +60,13 @@ interface QuorumRecovery extends AsyncDisposable {
  */
 export async function openQuorumRecovery(
   config: NodeConfig,
+  parts: readonly StatePart[],
 ): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
   await refuseBeforeSuspending(config);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(parts);
   const group = await openGroup(config, machine);
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
@@ -155,7 +154,7 @@ async function surveyOf(
     id,
     members,
     answering: others.filter((_, at) => answers[at]).map((member) => member.id),
-    state: machine.cluster(),
+    state: machine.get(CLUSTER),
   };
 }
 
@@ -179,15 +178,10 @@ async function proposeRecovery(
   const keys = await openKeyRing(dataDir);
   const listed = former.members.find((member) => member.id === id)?.key;
   await raft.rekeyMember(id, await keys.next(listed));
-  const data = encodePartOperation({
-    part: "settings",
-    once: null,
-    data: encodeSecret(secret),
-  });
-  await raft.proposeOperation({ kind: "config_change", data });
-  const proposer = createProposer(raft);
+  const proposer = proposerOf(raft);
+  await proposer.propose(CLUSTER_SECRET, secret);
   for (const command of recoveryCommands(survey, Date.now())) {
-    const result = await proposer.propose(command);
+    const result = await proposer.propose(CLUSTER, command);
     if (result.kind === "refused") throw new Error(result.why);
   }
 }

@@ -1,10 +1,18 @@
 import { assertEquals } from "@std/assert";
-import { stageAtStart } from "./membership.ts";
+import type { LogIdentity } from "../../raft/mod.ts";
+import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 
 Deno.test("a restarted member does not count as running before Raft has read its log", async () => {
-  const log = { identity: { incarnation: 1 }, isEmpty: false };
-  const { stage } = await stageAtStart("/nonexistent", log, {
-    silence: () => {},
-  });
-  assertEquals(stage, "starting");
+  const directory = await Deno.makeTempDir();
+  const node = await idleNode([`--node-data-dir=${directory}`]);
+  const identity = { clusterId: "test", incarnation: 1 } as LogIdentity;
+  runOn(node, {
+    initialize: () => Promise.resolve({ identity, isEmpty: false }),
+  }).members.listen = () => Promise.resolve();
+  try {
+    await node.membership.open();
+    assertEquals(node.local.stage, "starting");
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
 });

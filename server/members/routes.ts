@@ -1,22 +1,5 @@
 import * as v from "valibot";
-import {
-  messageOf,
-  parseHostPort,
-  present,
-  systemClock,
-  waitForChange,
-} from "../../base/mod.ts";
-import type { RaftServer } from "../../raft/mod.ts";
-import {
-  type LeaderOperation,
-  type NodeContext,
-  type NodeProgress,
-  proposePart,
-  requireJoined,
-  requireMember,
-} from "../context.ts";
-import { withRequestDeadline } from "../ha/ha.ts";
-import { removeFromSyncRules } from "../ha/operator_requests.ts";
+import { parseHostPort, present } from "../../base/mod.ts";
 import {
   JOIN_RESPONSE,
   JOIN_TOKEN_RESPONSE,
@@ -26,10 +9,8 @@ import {
   NODE_PROMOTED_RESPONSE,
   NODE_REMOVED_RESPONSE,
   SECRET_RESPONSE,
-  type StillKnownJson,
 } from "../ha/schemas.ts";
-import { clusterToJson } from "../ha/status.ts";
-import { readWithConsistency } from "../kv/routes.ts";
+import { CLUSTER } from "../ha/state.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -47,11 +28,11 @@ import {
 } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import { SNAPSHOT_RESPONSE } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { askEachMember } from "../platform/peers/ask_members.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { limitObjection } from "./authority.ts";
 import {
-  addressObjection,
   createJoinToken,
   decryptJoinMessage,
   encryptJoinMessage,
@@ -59,15 +40,20 @@ import {
   joinTokenExpiryMs,
   joinTokenKey,
   newcomerObjection,
+  USED_JOIN_TOKENS,
+  type UseJoinToken,
 } from "./join_token.ts";
-import type { JoinTokenResult, UseJoinToken } from "./joins.ts";
-import type { LocalAuthority } from "./own_certificate.ts";
+import type { Members } from "./members.ts";
+import {
+  type LocalAuthority,
+  readApiPin,
+  readAuthority,
+} from "./own_certificate.ts";
 import {
   type Admission,
   ADMISSION_REQUEST,
   type AdmissionRequest,
 } from "./schemas.ts";
-import { listStillKnown } from "./shared_secrets.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -86,30 +72,9 @@ const ADD_BODY = v.strictObject({
   expected_configuration_index: v.optional(INDEX),
 });
 
-/** The parts of the node that the membership and leadership routes use. */
-interface MembershipRouteContext extends
-  NodeProgress,
-  Pick<
-    NodeContext,
-    | "id"
-    | "identityAt"
-    | "order"
-    | "renewKey"
-    | "ha"
-    | "secret"
-    | "changeSecret"
-    | "withoutNewcomers"
-  > {
-  readonly raft: Pick<
-    RaftServer,
-    "leadership" | "onChange" | "forceElection" | "takeSnapshot"
-  >;
-}
-
 /** The routes that change members and leadership. */
 export function membershipRoutes(
-  context: MembershipRouteContext,
-  stillKnown: (id: number, keepsSecret: boolean) => Promise<StillKnownJson[]>,
+  members: Members,
 ): Route[] {
   return [
     defineRoute({
@@ -119,7 +84,7 @@ export function membershipRoutes(
       summary: "Add a member",
       body: jsonBody(ADD_BODY),
       answers: jsonAnswers(NODE_ADDED_RESPONSE, [201]),
-      handle: ({ body }, { end }) => add(context, body, end),
+      handle: ({ body }, { end }) => add(members, body, end),
     }),
     defineRoute({
       method: "DELETE",
@@ -137,11 +102,11 @@ export function membershipRoutes(
       },
       answers: jsonAnswers(NODE_REMOVED_RESPONSE),
       handle: async ({ params: { id }, query }, { end }) => {
-        requireMember(context);
+        members.node.requireMember();
         const { force, keep_secret: keepsSecret } = query;
         // Afterwards the member would not answer.
-        const known = await stillKnown(id, keepsSecret);
-        await removeMember(context, id, { force, keepsSecret, end });
+        const known = await members.findStillKnown(id, keepsSecret);
+        await members.remove(id, end, { force, keepsSecret });
         return respondWith(NODE_REMOVED_RESPONSE, {
           id,
           removed: true,
@@ -149,7 +114,7 @@ export function membershipRoutes(
         });
       },
     }),
-    ...secretRoutes(context),
+    ...secretRoutes(members),
     defineRoute({
       method: "POST",
       path: "/v1/nodes/:id/promote",
@@ -157,7 +122,7 @@ export function membershipRoutes(
       summary: "Make a learner a voter",
       params: { id: MEMBER_ID_PARAMETER },
       answers: jsonAnswers(NODE_PROMOTED_RESPONSE),
-      handle: ({ params }, { end }) => promote(context, params.id, end),
+      handle: ({ params }, { end }) => promote(members, params.id, end),
     }),
     defineRoute({
       method: "POST",
@@ -166,16 +131,17 @@ export function membershipRoutes(
       summary: "Rotate a member's key",
       params: { id: MEMBER_ID_PARAMETER },
       answers: jsonAnswers(KEY_RENEWED_RESPONSE),
-      handle: ({ params }, { end }) => renewKey(context, params.id, end),
+      handle: ({ params }, { end }) => renewKey(members, params.id, end),
     }),
-    ...leadershipRoutes(context),
+    ...leadershipRoutes(members),
+    ...joinRoutes(members),
   ];
 }
 
 /** The routes for the secret that new nodes need to join. */
-function secretRoutes(context: MembershipRouteContext): Route[] {
+function secretRoutes(members: Members): Route[] {
   const tell = (): RouteResponse =>
-    respondWith(SECRET_RESPONSE, { secret: context.secret() });
+    respondWith(SECRET_RESPONSE, { secret: members.secret() });
   return [
     defineRoute({
       method: "GET",
@@ -185,7 +151,7 @@ function secretRoutes(context: MembershipRouteContext): Route[] {
       summary: "The secret that lets new nodes into the cluster",
       answers: jsonAnswers(SECRET_RESPONSE),
       handle: () => {
-        requireMember(context);
+        members.node.requireMember();
         return tell();
       },
     }),
@@ -197,15 +163,15 @@ function secretRoutes(context: MembershipRouteContext): Route[] {
       body: EMPTY_BODY,
       answers: jsonAnswers(SECRET_RESPONSE),
       handle: async (_input, { end }) => {
-        requireMember(context);
-        await context.changeSecret(end);
+        members.node.requireMember();
+        await members.rotateSecret(end);
         return tell();
       },
     }),
   ];
 }
 
-function leadershipRoutes(context: MembershipRouteContext): Route[] {
+function leadershipRoutes(members: Members): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -214,7 +180,7 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       summary: "Hand leadership over",
       body: jsonBody(TRANSFER_BODY),
       answers: jsonAnswers(NEW_LEADER_RESPONSE),
-      handle: ({ body }, { end }) => transfer(context, body.target ?? 0, end),
+      handle: ({ body }, { end }) => transfer(members, body.target ?? 0, end),
     }),
     defineRoute({
       method: "POST",
@@ -223,7 +189,7 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       summary: "Start an election on this node",
       body: EMPTY_BODY,
       answers: jsonAnswers(NEW_LEADER_RESPONSE),
-      handle: () => election(context),
+      handle: () => election(members.node),
     }),
     defineRoute({
       method: "POST",
@@ -232,41 +198,18 @@ function leadershipRoutes(context: MembershipRouteContext): Route[] {
       summary: "Take a snapshot now",
       body: EMPTY_BODY,
       answers: jsonAnswers(SNAPSHOT_RESPONSE, [202]),
-      handle: () => snapshot(context),
+      handle: () => snapshot(members.node),
     }),
   ];
 }
 
-/** Asks a node that is no member yet for its incarnation and key. */
-export async function identityOfNewcomer(
-  context: Pick<NodeContext, "identityAt">,
-  id: number,
-  address: string,
-): ReturnType<NodeContext["identityAt"]> {
-  const objection = addressObjection(address);
-  if (objection !== null) throw new Problem("bad_request", objection);
-  try {
-    const { incarnation, key } = await context.identityAt(id, address);
-    return { incarnation, key };
-  } catch (error) {
-    throw new Problem(
-      "conflict",
-      `No node ${id} answers at ${address}: ${
-        messageOf(error)
-      }; start pgraft serve there first`,
-    );
-  }
-}
-
 async function add(
-  context: MembershipRouteContext,
+  members: Members,
   body: v.InferOutput<typeof ADD_BODY>,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  await runOnLeader(context, {
-    kind: "add",
+  await members.add({
     id: body.id,
-    ...await identityOfNewcomer(context, body.id, body.raft_address),
     address: body.raft_address,
     role: body.role,
     expectedIndex: body.expected_configuration_index ?? null,
@@ -274,134 +217,71 @@ async function add(
   return respondWith(NODE_ADDED_RESPONSE, { id: body.id, added: true }, 201);
 }
 
-/** Asks the members which secrets they share with one that is about to be removed. */
-export async function findStillKnown(
-  context: NodeContext,
-  id: number,
-  keepsSecret: boolean,
-): Promise<StillKnownJson[]> {
-  const salt = crypto.randomUUID();
-  const { answers, missing } = await askEachMember(
-    clusterToJson(context).members,
-    (member) => context.askMember(member, "secret_digests", { salt }),
-  );
-  return listStillKnown({
-    removed: answers.find(({ member_id }) => member_id === id)?.answer ?? null,
-    staying: answers.filter(({ member_id }) => member_id !== id),
-    silent: missing.filter(({ member_id }) => member_id !== id).map((
-      { member },
-    ) => member),
-    hasDatabase: context.machine.cluster().systemId !== null,
-    keepsSecret,
-  });
-}
-
-/** How a member is removed. */
-interface RemoveMemberOptions {
-  /** Remove the member even if too few live members would remain. */
-  readonly force: boolean;
-  /** Keep the cluster secret valid, although the removed member knows it. */
-  readonly keepsSecret: boolean;
-  /** The deadline for starting the removal. */
-  readonly end: CallDeadline;
-}
-
-/**
- * Removes a member permanently and invalidates its credentials.
- *
- * @param context This node.
- * @param id The member.
- * @param options The options of the removal.
- */
-export async function removeMember(
-  context: Pick<NodeContext, "ha" | "order" | "withoutNewcomers">,
-  id: number,
-  { force, keepsSecret, end }: RemoveMemberOptions,
-): Promise<void> {
-  const ha = context.ha();
-  // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
-  if (ha && !force) await removeFromSyncRules(withRequestDeadline(ha, end), id);
-  const remove = (): Promise<void> =>
-    context.order({ kind: "remove", id, force }, end);
-  await (keepsSecret ? remove() : context.withoutNewcomers(remove, end));
-}
-
 async function promote(
-  context: MembershipRouteContext,
+  members: Members,
   id: number,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  await runOnLeader(context, { kind: "promote", id }, end);
+  await members.change({ kind: "promote", id }, end);
   return respondWith(NODE_PROMOTED_RESPONSE, { id, promoted: true });
 }
 
 async function renewKey(
-  context: MembershipRouteContext,
+  members: Members,
   id: number,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  requireMember(context);
-  await context.renewKey(id, end);
+  members.node.requireMember();
+  await members.rotateKey(id, end);
   return respondWith(KEY_RENEWED_RESPONSE, { id, renewed: true });
 }
 
 async function transfer(
-  context: MembershipRouteContext,
+  members: Members,
   target: number,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  requireJoined(context);
-  const { term } = context.raft.leadership();
-  await runOnLeader(context, { kind: "transfer", target }, end);
+  members.node.requireJoined();
+  const { term } = members.node.raft.leadership();
+  await members.change({ kind: "transfer", target }, end);
   // A follower still reports the former leader for a moment after the transfer.
   return await waitForNewLeader(
-    context,
+    members.node,
     (leader) => target === 0 ? leader.term > term : leader.id === target,
   );
 }
 
 async function election(
-  context: MembershipRouteContext,
+  node: LocalNode,
 ): Promise<RouteResponse> {
-  requireMember(context);
-  context.raft.forceElection();
-  return await waitForNewLeader(context, ({ id }) => id === context.id);
+  node.requireMember();
+  node.raft.forceElection();
+  return await waitForNewLeader(node, ({ id }) => id === node.id);
 }
 
-function snapshot(context: MembershipRouteContext): RouteResponse {
-  requireJoined(context);
-  context.raft.takeSnapshot();
+function snapshot(node: LocalNode): RouteResponse {
+  node.requireJoined();
+  node.raft.takeSnapshot();
   return respondWith(SNAPSHOT_RESPONSE, { started: true }, 202);
-}
-
-function runOnLeader(
-  context: MembershipRouteContext,
-  value: LeaderOperation,
-  end: CallDeadline,
-): Promise<void> {
-  requireMember(context);
-  return context.order(value, end);
 }
 
 /**
  * Responds once this node sees the expected leader.
  *
- * @param context The node.
+ * @param members The node.
  * @param isExpected Whether a leader is the expected one.
  * @throws {Problem} If the expected leader is not seen in time.
  */
 export async function waitForNewLeader(
-  { raft }: Pick<MembershipRouteContext, "raft">,
+  node: LocalNode,
   isExpected: (leader: { id: number; term: number }) => boolean,
 ): Promise<RouteResponse> {
+  const { raft } = node;
   const holds = (): boolean => {
     const { leaderId: id, term } = raft.leadership();
     return id !== 0 && isExpected({ id, term });
   };
-  await waitForChange((listener) => raft.onChange(listener), holds, {
-    clock: systemClock(),
-    timeoutMs: ELECTION_WAIT_MS,
-  });
+  await node.waitFor(holds, ELECTION_WAIT_MS);
   const { leaderId, term } = raft.leadership();
   if (holds()) {
     return respondWith(NEW_LEADER_RESPONSE, { leader_id: leaderId, term });
@@ -420,7 +300,7 @@ const CREATE_BODY = v.strictObject({
 });
 
 /** The routes by which `pgraft init` adds a node. */
-export function joinRoutes(context: NodeContext): Route[] {
+function joinRoutes(members: Members): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -429,7 +309,7 @@ export function joinRoutes(context: NodeContext): Route[] {
       summary: "Create a token that admits one new node",
       body: jsonBody(CREATE_BODY),
       answers: jsonAnswers(JOIN_TOKEN_RESPONSE, [201]),
-      handle: ({ body }) => create(context, body.expires_in_ms),
+      handle: ({ body }) => create(members, body.expires_in_ms),
     }),
     defineRoute({
       method: "POST",
@@ -446,14 +326,14 @@ export function joinRoutes(context: NodeContext): Route[] {
         }),
       },
       answers: jsonAnswers(JOIN_RESPONSE),
-      handle: ({ query }, { end }) => admit(context, query, end),
+      handle: ({ query }, { end }) => admit(members, query, end),
     }),
   ];
 }
 
-async function requireAuthority(context: NodeContext): Promise<LocalAuthority> {
-  const authority = await context.authority();
-  if (authority && context.schemes.api === "https") return authority;
+async function requireAuthority(node: LocalNode): Promise<LocalAuthority> {
+  const authority = await readAuthority(node.config);
+  if (authority && node.schemes.api === "https") return authority;
   throw new Problem(
     "conflict",
     "Join tokens need tls_ca_key in [raft] and tls_cert in [api], as pgraft init writes them: join with pgraft ctl secret show instead",
@@ -461,20 +341,23 @@ async function requireAuthority(context: NodeContext): Promise<LocalAuthority> {
 }
 
 async function create(
-  context: NodeContext,
+  members: Members,
   lifetimeMs: number,
 ): Promise<RouteResponse> {
-  await requireAuthority(context);
-  const pin = present(await context.apiPin(), "the API's certificate");
-  const secret = await readWithConsistency(context, false, context.secret);
-  if (context.machine.secret() === "") {
+  await requireAuthority(members.node);
+  const pin = present(
+    await readApiPin(members.node.config),
+    "the API's certificate",
+  );
+  const secret = await members.node.read(() => members.secret());
+  if (members.node.state(CLUSTER_SECRET) === "") {
     throw new Problem(
       "conflict",
       "Joins are blocked while a member is removed: try again, or run pgraft ctl secret rotate",
     );
   }
   const address = present(
-    parseHostPort(context.apiAddress),
+    parseHostPort(members.node.apiAddress),
     "the API's address",
   );
   const expiresAtMs = Date.now() + lifetimeMs;
@@ -494,38 +377,38 @@ function invalidToken(): Problem {
 }
 
 async function admit(
-  context: NodeContext,
+  members: Members,
   { token_id: tokenId, message }: Record<"token_id" | "message", string>,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  const secret = context.secret();
+  const secret = members.secret();
   const key = joinTokenKey(secret, tokenId);
   const request = decryptJoinMessage(key, message);
   if (!v.is(ADMISSION_REQUEST, request)) throw invalidToken();
   if (joinTokenExpiryMs(tokenId) <= Date.now()) {
     throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN}`);
   }
-  requireMember(context);
-  const authority = await requireAuthority(context);
-  await readWithConsistency(context, false, () => {});
+  members.node.requireMember();
+  const authority = await requireAuthority(members.node);
+  await members.node.read(() => {});
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
-  if (context.secret() !== secret) throw invalidToken();
-  refuseNewcomer(context, request, authority);
-  requireReadyCluster(context);
+  if (members.secret() !== secret) throw invalidToken();
+  refuseNewcomer(members.node, request, authority);
+  requireReadyCluster(members.node);
   const { attempt, raftAddress } = request;
-  const nodeId = await useToken(context, { tokenId, attempt }, end);
-  if (context.secret() !== secret) throw invalidToken();
+  const nodeId = await useToken(members, { tokenId, attempt }, end);
+  if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const admission: Admission = {
     attempt,
     nodeId,
-    clusterName: context.clusterName,
-    peers: context.raft.status().members.map(({ address }) => address),
-    superuser: context.superuser,
+    clusterName: members.node.clusterName,
+    peers: members.node.raft.status().members.map(({ address }) => address),
+    superuser: members.node.config.postgresql.superuser,
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,
-    tlsNames: [...context.tlsNames],
+    tlsNames: [...members.node.config.raft.tlsNames],
   };
   return respondWith(JOIN_RESPONSE, {
     message: encryptJoinMessage(key, admission),
@@ -533,7 +416,7 @@ async function admit(
 }
 
 function refuseNewcomer(
-  { id, raft, machine }: NodeContext,
+  { id, raft, machine }: LocalNode,
   request: AdmissionRequest,
   authority: LocalAuthority,
 ): void {
@@ -542,33 +425,37 @@ function refuseNewcomer(
   const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
     ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or run pgraft ctl nodes remove ${twin.id}`
-    : newcomerObjection(request, { id, table: machine.members(), others }) ??
+    : newcomerObjection(request, {
+      id,
+      table: machine.get(MEMBER_TABLE),
+      others,
+    }) ??
       limitObjection(authority, address ? [address.host] : []);
   if (objection !== null) throw new Problem("conflict", objection);
 }
 
-function requireReadyCluster({ kind, machine }: NodeContext): void {
+function requireReadyCluster({ kind, machine }: LocalNode): void {
   // A new node lacks the first user's password, so it must not be the one that creates the database.
-  if (kind === "data" && machine.cluster().systemId === null) {
+  if (kind === "data" && machine.get(CLUSTER).systemId === null) {
     throw new Problem("busy", "The cluster has no database yet");
   }
 }
 
 async function useToken(
-  context: NodeContext,
+  members: Members,
   use: Omit<UseJoinToken, "takenIds">,
   end: CallDeadline,
 ): Promise<number> {
-  const { raft, machine } = context;
-  const takenIds = [...raft.status().members, ...machine.members().values()]
+  const { raft, machine } = members.node;
+  const takenIds = [
+    ...raft.status().members,
+    ...machine.get(MEMBER_TABLE).values(),
+  ]
     .map(({ id }) => id);
-  const data = new TextEncoder().encode(JSON.stringify({ ...use, takenIds }));
-  const bytes = await proposePart(
-    context,
-    { part: "joins", once: null, data },
-    proposeLimitsFor(end),
-  );
-  const result: JoinTokenResult = JSON.parse(new TextDecoder().decode(bytes));
+  const result = await members.node.proposer.propose(USED_JOIN_TOKENS, {
+    ...use,
+    takenIds,
+  }, proposeLimitsFor(end));
   switch (result.kind) {
     case "admitted":
       return result.nodeId;

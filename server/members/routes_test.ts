@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Leadership } from "../../raft/mod.ts";
+import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
 import { membershipRoutes } from "./routes.ts";
 
@@ -17,28 +18,18 @@ const FORMER: Leadership = {
 Deno.test("a transfer waits until this node hears of the leader that it made", async () => {
   const listeners = new Set<() => void>();
   let seen = FORMER;
-  const routes = membershipRoutes({
-    identityAt: () => Promise.resolve({ incarnation: 1, key: "k" }),
-    ha: () => null,
-    id: 2,
-    stage: () => "running",
-    waitingFor: () => null,
-    // Carried out; the news of it comes later.
-    order: () => Promise.resolve(),
-    renewKey: () => Promise.resolve(),
-    secret: () => "",
-    changeSecret: () => Promise.resolve(),
-    withoutNewcomers: (run) => run(),
-    raft: {
-      leadership: () => seen,
-      onChange: (listener) => {
-        listeners.add(listener);
-        return () => void listeners.delete(listener);
-      },
-      forceElection: () => {},
-      takeSnapshot: () => {},
+  const { members } = runOn(await idleNode(), {
+    leadership: () => seen,
+    onChange: (listener) => {
+      listeners.add(listener);
+      return () => void listeners.delete(listener);
     },
-  }, () => Promise.resolve([]));
+    forceElection: () => {},
+    takeSnapshot: () => {},
+  });
+  // Carried out; the news of it comes later.
+  members.change = () => Promise.resolve();
+  const routes = membershipRoutes(members);
   const route = routes.find(({ path }) => path === "/v1/transfer");
   assert(route);
   const answer = Promise.resolve(route.handle({

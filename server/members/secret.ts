@@ -66,22 +66,6 @@ export async function readOwnSecret(
   return await readSecretFile(path);
 }
 
-/**
- * Returns a getter for the secret that joining nodes must prove.
- *
- * @param own The secret from this node's file.
- * @param cluster The replicated secret: null if there is none, empty while joins are blocked.
- */
-export function currentSecret(
-  own: string,
-  cluster: () => string | null,
-): () => Uint8Array {
-  const encoder = new TextEncoder();
-  // No node knows this secret, so no node can join with it.
-  const none = generateClusterSecret();
-  return () => encoder.encode((cluster() ?? own) || none);
-}
-
 function pathOf({ node }: NodeConfig, name: string): string {
   return join(node.dataDir, AUTO_TLS_DIRECTORY, name);
 }
@@ -146,23 +130,4 @@ export async function withoutUnmadeTls(
     api: { ...api, ...api.tlsCert === own && none },
     postgresql: { ...postgresql, ...postgresql.tlsCert === own && none },
   };
-}
-
-/**
- * The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked.
- * It is replicated in the `settings` part, but never shown with the settings.
- */
-export type ClusterSecret = string | null;
-
-/** Encodes a change of the secret. */
-export function encodeSecret(secret: string): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify({ secret }));
-}
-
-/** Decodes a change of the secret; null if the data changes other settings. */
-export function decodeSecret(data: Uint8Array): string | null {
-  const { secret }: { readonly secret?: string } = JSON.parse(
-    new TextDecoder().decode(data),
-  );
-  return secret ?? null;
 }

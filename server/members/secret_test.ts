@@ -1,8 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { currentSecret, readOwnSecret } from "./secret.ts";
+import { CLUSTER_SECRET } from "../platform/state/parts.ts";
+import { readOwnSecret } from "./secret.ts";
 
 async function configFor(directory: string): Promise<NodeConfig> {
   const loaded = await loadConfiguration({
@@ -33,13 +35,10 @@ Deno.test("readOwnSecret() makes a secret for who founds alone, and finds it aga
   }
 });
 
-Deno.test("currentSecret() is the cluster's, the node's own before there is one, and nobody's while it is empty", () => {
-  let cluster: string | null = null;
-  const current = currentSecret("own", () => cluster);
-  const text = (): string => new TextDecoder().decode(current());
-  assertEquals(text(), "own");
-  cluster = "agreed";
-  assertEquals(text(), "agreed");
-  cluster = "";
-  assert(text().length >= 64);
+Deno.test("the secret is the cluster's once it has one, and nobody's while it is empty", async () => {
+  const { members, node: { machine } } = (await idleNode()).sql.context;
+  applyTo(machine, CLUSTER_SECRET, "agreed");
+  assertEquals(members.secret(), "agreed");
+  applyTo(machine, CLUSTER_SECRET, "");
+  assert(members.secret().length >= 64);
 });

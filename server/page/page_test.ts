@@ -2,9 +2,10 @@ import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { SESSIONS_RESPONSE } from "../health/schemas.ts";
+import { browserOrigins, isMemberOrigin } from "../platform/http/origins.ts";
 import { sessionTree } from "./browser/session_tree.js";
 import { PAGE_FILES } from "./files.ts";
-import { browserOrigins, isMemberOrigin, pageDocument } from "./routes.ts";
+import { pageDocument } from "./routes.ts";
 
 const MAX_PAGE_BYTES = 150_000;
 

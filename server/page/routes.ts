@@ -1,4 +1,3 @@
-import type { NodeContext } from "../context.ts";
 import { defineRoute, stringParameter } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type {
@@ -6,6 +5,7 @@ import type {
   RouteCall,
   RouteResponse,
 } from "../platform/http/route.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 
 /** A cached script of an older version would not fit the node's answers. */
@@ -13,22 +13,20 @@ const HEADERS = {
   "cache-control": "no-store",
   "x-content-type-options": "nosniff",
 };
-/** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
-const NAMEABLE_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
 
-/** The origins of the committed members' APIs. The page calls no others, and no other page may call this node. */
-export function memberOrigins(
-  { machine, raft, schemes, stage }: NodeContext,
-): string[] {
-  const members = stage() === "running" ? raft.status().members : [];
-  return browserOrigins(
-    schemes.api,
-    members.flatMap(({ id }) => machine.members().get(id)?.api ?? []),
-  );
+/** The page's routes. It shares `GET /` with the role checks, which are returned too. */
+export function pageRoutes(
+  node: LocalNode,
+  roleChecks: readonly Route[],
+): Route[] {
+  return [
+    ...roleChecks.map((route) => withPageAtRoot(node, route)),
+    pageFileRoute(),
+  ];
 }
 
 /** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */
-export function pageFileRoute(): Route {
+function pageFileRoute(): Route {
   return defineRoute({
     method: "GET",
     path: "/page/:file",
@@ -53,7 +51,7 @@ function isBrowser({ request: { headers } }: RouteCall): boolean {
 }
 
 /** Makes `GET /`, which load balancers ask for the primary, answer with the page if HTML is asked for. */
-export function withPageAtRoot(context: NodeContext, route: Route): Route {
+function withPageAtRoot(node: LocalNode, route: Route): Route {
   if (route.path !== "/") return route;
   return {
     ...route,
@@ -63,7 +61,7 @@ export function withPageAtRoot(context: NodeContext, route: Route): Route {
       if (!call.request.headers.get("accept")?.includes("text/html")) {
         return check;
       }
-      const page = pageDocument(memberOrigins(context));
+      const page = pageDocument(node.memberOrigins());
       return isBrowser(call) ? page : { ...page, status: check.status };
     },
   };
@@ -116,32 +114,4 @@ export function pageFile(name: string): RouteResponse | null {
   return text === undefined || contentType === undefined
     ? null
     : { status: 200, contentType, text, headers: HEADERS };
-}
-
-/**
- * Converts the members' API addresses to origins, as a browser writes them.
- *
- * @param scheme The scheme of the members' APIs.
- * @param addresses Each as `host:port`.
- */
-export function browserOrigins(
-  scheme: "http" | "https",
-  addresses: readonly string[],
-): string[] {
-  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address))
-    .flatMap((address) => URL.parse(`${scheme}://${address}`)?.origin ?? []);
-}
-
-/**
- * Whether a page was loaded from a member. People type `localhost` for a member on loopback.
- *
- * @param origin The request's `Origin`.
- * @param members The members' origins.
- */
-export function isMemberOrigin(
-  origin: string,
-  members: readonly string[],
-): boolean {
-  return members.includes(origin) ||
-    members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
 }

@@ -72,7 +72,7 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   const stopping = new AbortController();
   let renderings = 0;
   const follow = createOverviewStreams(
-    { journal, stopSignal: stopping.signal },
+    { journal, signal: stopping.signal },
     () => ({ rendering: ++renderings }),
   );
   const open = (): ReadableStreamDefaultReader<Uint8Array> =>

@@ -8,8 +8,8 @@ import {
   pollUntil,
 } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import type { MOVE_RISKS_RESPONSE } from "../health/schemas.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
+import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 import {
   DATABASE_FACTS,
   databaseFactsOf,

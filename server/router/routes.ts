@@ -1,13 +1,5 @@
 import * as v from "valibot";
 import { messageOf } from "../../base/mod.ts";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
-import type { NodeContext } from "../context.ts";
-import { clusterToJson } from "../ha/status.ts";
-import {
-  type MissingMembersJson,
-  MOVE_RISKS_RESPONSE,
-  SURVEY_RESPONSE,
-} from "../health/schemas.ts";
 import {
   defineRoute,
   EMPTY_BODY,
@@ -29,16 +21,11 @@ import {
   type RouterJson,
 } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { askEachMember } from "../platform/peers/ask_members.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
-import {
-  mergeSessionAnswers,
-  type RouterStats,
-  type SessionAnswer,
-  type SessionQuery,
-} from "./loop/messages.ts";
-import type { MoveRisks } from "./queries.ts";
+import type { RouterStats } from "./loop/messages.ts";
 import type { Router } from "./router.ts";
+import { MOVE_RISKS_RESPONSE, SURVEY_RESPONSE } from "./schemas.ts";
+import type { Routing } from "./service.ts";
 
 const AUDIT = logger("audit");
 const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -94,7 +81,7 @@ const FOR_ROUTERS = {
 };
 
 /** The routes of this node's router, and those for routers that run alone. */
-export function routerRoutes(context: NodeContext): Route[] {
+export function routerRoutes(routing: Routing): Route[] {
   const drain = (path: string, summary: string, isDrained: boolean): Route =>
     defineRoute({
       method: "POST",
@@ -104,7 +91,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       body: EMPTY_BODY,
       answers: jsonAnswers(ROUTER_RESPONSE),
       handle: () =>
-        queryRouter(context, (router) => router.setDrained(isDrained)),
+        queryRouter(routing, (router) => router.setDrained(isDrained)),
     });
   return [
     defineRoute({
@@ -113,7 +100,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       access: "read",
       summary: "The state and statistics of this node's router",
       answers: jsonAnswers(ROUTER_RESPONSE),
-      handle: () => queryRouter(context, (router) => router.stats()),
+      handle: () => queryRouter(routing, (router) => router.stats()),
     }),
     defineRoute({
       method: "POST",
@@ -124,7 +111,7 @@ export function routerRoutes(context: NodeContext): Route[] {
         "Ask the sessions of all routers whether they would outlive a switchover",
       body: EMPTY_BODY,
       answers: jsonAnswers(SURVEY_RESPONSE),
-      handle: () => surveySessions(context),
+      handle: () => surveySessions(routing),
     }),
     defineRoute({
       method: "GET",
@@ -135,7 +122,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       query: { from: stringParameter("The first database to examine") },
       answers: jsonAnswers(MOVE_RISKS_RESPONSE),
       handle: async ({ query: { from } }) =>
-        respondWith(MOVE_RISKS_RESPONSE, await askMoveRisks(context, from)),
+        respondWith(MOVE_RISKS_RESPONSE, await routing.askMoveRisks(from)),
     }),
     defineRoute({
       method: "GET",
@@ -145,7 +132,7 @@ export function routerRoutes(context: NodeContext): Route[] {
         "Whether this node's router takes sessions, and has contact with a majority",
       answers: jsonAnswers(READY_RESPONSE, [200, 503]),
       handle: async () => {
-        const stats = await context.router()?.stats().catch(() => null);
+        const stats = await routing.router?.stats().catch(() => null);
         return stats?.isTrusted && !stats.isDrained
           ? respondWith(READY_RESPONSE, { ready: true })
           : respondWith(READY_RESPONSE, {
@@ -162,7 +149,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       body: jsonBody(POLL_BODY),
       answers: FOR_ROUTERS,
       handle: async ({ body }) =>
-        jsonResponse(await requireAttached(context).poll(body)),
+        jsonResponse(await requireAttached(routing).poll(body)),
     }),
     defineRoute({
       method: "POST",
@@ -172,7 +159,7 @@ export function routerRoutes(context: NodeContext): Route[] {
       body: jsonBody(QUESTION_BODY),
       answers: FOR_ROUTERS,
       handle: async ({ body }, { identity: { caller }, from }) => {
-        const answer = await requireAttached(context).source.answer(body);
+        const answer = await requireAttached(routing).source.answer(body);
         if (body.kind === "verifier" && answer === "") {
           AUDIT.warning("A router has shown a wrong proof of a password", {
             caller,
@@ -188,26 +175,8 @@ export function routerRoutes(context: NodeContext): Route[] {
   ];
 }
 
-/** Asks all routers about their sessions. A node that is known to be lost is not waited for. */
-export async function askRouters(
-  context: NodeContext,
-  query: SessionQuery,
-): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
-  const { answers, missing } = await askEachMember(
-    clusterToJson(context).members.filter(({ kind }) => kind === "data"),
-    (id) =>
-      context.ha()?.reports.isLost(id)
-        ? Promise.reject(new Error(`Node ${id} does not answer`))
-        : context.askMember(id, "routers", query),
-  );
-  return {
-    ...mergeSessionAnswers(answers.map(({ answer }) => answer)),
-    missing,
-  };
-}
-
-async function surveySessions(context: NodeContext): Promise<RouteResponse> {
-  const { survey, missing } = await askRouters(context, { kind: "survey" });
+async function surveySessions(routing: Routing): Promise<RouteResponse> {
+  const { survey, missing } = await routing.askRouters({ kind: "survey" });
   return respondWith(SURVEY_RESPONSE, {
     movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
     ending: survey.filter(({ reason }) => reason !== "movable"),
@@ -215,21 +184,9 @@ async function surveySessions(context: NodeContext): Promise<RouteResponse> {
   });
 }
 
-/** Has the primary examine its databases. */
-export function askMoveRisks(
-  context: NodeContext,
-  from = "",
-): Promise<MoveRisks> {
-  const primary = currentPrimary(context.machine.cluster());
-  if (primary) return context.askMember(primary.id, "move_risks", { from });
-  return Promise.reject(
-    new Problem("conflict", "There is no primary; see pgraft ctl explain"),
-  );
-}
-
-function requireAttached(context: NodeContext): AttachedRouters {
-  const attached = context.attachedRouters();
-  if (attached && context.stage() === "running") return attached;
+function requireAttached(routing: Routing): AttachedRouters {
+  const attached = routing.attached;
+  if (attached && routing.ha.node.stage === "running") return attached;
   throw new Problem(
     "conflict",
     "This node is a witness, or no member of the cluster",
@@ -237,10 +194,9 @@ function requireAttached(context: NodeContext): AttachedRouters {
 }
 
 async function queryRouter(
-  { router }: NodeContext,
+  { router: own }: Routing,
   ask: (router: Router) => Promise<RouterStats>,
 ): Promise<RouteResponse> {
-  const own = router();
   if (!own) {
     throw new Problem(
       "not_found",

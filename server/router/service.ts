@@ -1,25 +1,18 @@
-import {
-  type Clock,
-  pause,
-  pollUntil,
-  present,
-  shareResult,
-  systemClock,
-} from "../../base/mod.ts";
-import { newestEpoch } from "../../pg/cluster/mod.ts";
-import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
+import { type Clock, pause, pollUntil, shareResult } from "../../base/mod.ts";
+import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
+import type { RouterReport } from "../../pg/policy/mod.ts";
 import { changeConfig, currentClusterConfig } from "../ha/cluster_config.ts";
-import type { LocalPostgres } from "../ha/ha.ts";
+import type { Ha } from "../ha/ha.ts";
 import {
+  type LocalPostgres,
   postgresCertificatesOf,
   routerAccessOf,
 } from "../ha/local_postgres.ts";
-import type { MemberQuestions } from "../health/questions.ts";
-import type { BootstrapPeer } from "../members/bootstrap_decision.ts";
-import { queryPeerSyncWaiters } from "../members/peer_calls.ts";
-import type { Node } from "../node.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/http/tls_files.ts";
-import { askPeer } from "../platform/peers/calls.ts";
+import { Question } from "../platform/peers/question.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import {
   AttachedRouters,
   type ClusterDescription,
@@ -27,11 +20,17 @@ import {
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import {
   type CancelLookupResult,
+  type CancelRequest,
   mergeSessionAnswers,
   NO_SESSIONS,
+  type SessionAnswer,
+  type SessionQuery,
 } from "./loop/messages.ts";
+import { defineRouterMetrics } from "./metrics.ts";
 import {
   awaitWalPosition,
+  type MoveRisks,
+  queryMoveRisks,
   queryPasswordVerifier,
   queryWalPosition,
 } from "./queries.ts";
@@ -40,6 +39,7 @@ import { Router } from "./router.ts";
 import { mergeProgress } from "./thread_pool.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
+const SYNC_WAITERS_TIMEOUT_MS = 1000;
 /** How long a read of PostgreSQL's certificate authority is used. */
 const AUTHORITY_MS = 5000;
 const PHASES = ["unformed", "founding", "sealing", "granted", "open"];
@@ -52,103 +52,235 @@ const QUERY_TIMEOUT_MS = 500;
 /** The minimum interval between queries. Router clients can trigger any number of requests, so these share a query. */
 const QUERY_INTERVAL_MS = 20;
 
-/** A node's answers to the questions that concern routers. */
-type RouterAnswers = {
-  readonly [K in "verifier" | "flush_position" | "await_replay" | "routers"]: (
-    input: MemberQuestions[K][0],
-  ) => Promise<MemberQuestions[K][1]>;
-};
+/** The router's part of a node: its own router, if one is configured, and its service for routers that run alone. */
+export class Routing {
+  /** Null on a witness. */
+  readonly attached: AttachedRouters | null;
+  /** Null if none is configured, and until the node starts it. */
+  router: Router | null = null;
+  readonly #sessions: Question<SessionQuery, SessionAnswer>;
+  readonly #risks: Question<string, MoveRisks>;
+  readonly #readAuthority: () => Promise<string | null>;
+  #authority: string | null = null;
+  #nextLookupMs = 0;
 
-/** Starts the node's router, if one is configured, and its service for routers that run alone. */
-export async function startNodeRouter(node: Node): Promise<void> {
-  const { config, machine, raft, stopping: { signal } } = node;
-  if (!config.postgresql.managed) return;
-  const clock = systemClock();
-  const { electionTimeoutMs } = config.raft;
-  const hasLeader = (): boolean =>
-    node.raftRuns && raft.leadership().leaderId !== 0;
-  const source = new ClusterRoutes({
-    id: config.node.id,
-    settings: config.router,
-    electionTimeoutMs,
-    clock,
-    signal,
-    agents: agentQueriesOf(node),
-    state: () => machine.cluster(),
-    observations: () => node.ha?.reports.observations() ?? null,
-    hasLeader,
-    confirm: (timeoutMs) => raft.read(() => {}, { timeoutMs }),
-  });
-  const certificates = postgresCertificatesOf(config.postgresql);
-  const access = routerAccessOf(config);
-  const onReport = (): void => node.ha?.routerChanged();
-  const readAuthority = shareResult(
-    () =>
-      Promise.resolve(
-        certificates && Deno.readTextFile(certificates.ca).catch(() => ""),
-      ),
-    { nowMs: () => clock.nowMs(), forMs: AUTHORITY_MS },
-  );
-  let authority = await readAuthority();
-  const describe = (): ClusterDescription => {
-    // An answer can't wait for the file, so it is read for the next one.
-    void readAuthority().then((text) => authority = text);
-    const state = machine.cluster();
+  constructor(readonly ha: Ha) {
+    const { node, reports } = ha;
+    const { id, config, raft, clock, signal } = node;
+    this.#sessions = new Question(
+      node,
+      "routers",
+      async (query: SessionQuery) =>
+        mergeSessionAnswers(
+          await Promise.all([this.router, this.attached].map((one) =>
+            one?.query(query) ?? NO_SESSIONS
+          )),
+        ),
+    );
+    this.#risks = new Question(
+      node,
+      "move_risks",
+      (from: string) =>
+        ha.inspect(() => queryMoveRisks(ha.requireQueryable(), clock, from)),
+    );
+    const certificates = postgresCertificatesOf(config.postgresql);
+    this.#readAuthority = shareResult(
+      async () =>
+        this.#authority = certificates &&
+          await Deno.readTextFile(certificates.ca).catch(() => ""),
+      { nowMs: () => clock.nowMs(), forMs: AUTHORITY_MS },
+    );
+    const source = new ClusterRoutes({
+      id,
+      settings: config.router,
+      electionTimeoutMs: config.raft.electionTimeoutMs,
+      clock,
+      signal,
+      agents: this.#agentQueries(),
+      state: () => ha.state(),
+      observations: () => reports.isStarted ? reports.observations() : null,
+      hasLeader: () => this.#hasLeader(),
+      confirm: (timeoutMs) => raft.read(() => {}, { timeoutMs }),
+    });
+    this.attached = ha.local &&
+      new AttachedRouters(source, {
+        describe: () => this.#describe(),
+        clock,
+        onReport: () => ha.agent.report(),
+      });
+    signal.addEventListener("abort", () => this.attached?.stop());
+    reports.listeners.push(() => this.refresh());
+    defineRouterMetrics(
+      node.metrics.registry,
+      () => this.router?.lastStats() ?? null,
+    );
+  }
+
+  /** Starts the node's own router, if one is configured. */
+  async start(): Promise<void> {
+    const { node: { config, clock }, agent } = this.ha;
+    if (!this.attached) return;
+    await this.#readAuthority();
+    if (config.router.readWrite === null && config.router.readOnly === null) {
+      return;
+    }
+    this.router = await Router.start({
+      settings: config.router,
+      certificates: postgresCertificatesOf(config.postgresql),
+      access: routerAccessOf(config),
+      electionTimeoutMs: config.raft.electionTimeoutMs,
+      clock,
+      source: this.attached.source,
+      onReport: () => agent.report(),
+    });
+  }
+
+  /** Passes the routes on to all routers. Call it when the state or a report may have changed. */
+  refresh(): void {
+    this.router?.refreshRoutes();
+    this.attached?.refreshRoutes();
+  }
+
+  /** How far this node's router and those that run alone have come before a planned stop; null without any. */
+  report(): RouterReport | null {
+    const reports = [
+      this.router?.report() ?? [],
+      this.attached?.reports() ?? [],
+    ].flat();
+    if (reports.length === 0) return null;
     return {
-      apis: [...machine.members().values()].filter(({ id }) =>
+      ...mergeProgress(reports),
+      patienceMs: Math.max(...reports.map((one) => one.patienceMs)),
+    };
+  }
+
+  /** Asks all routers about their sessions. A node that is known to be lost is not waited for. */
+  async askRouters(
+    query: SessionQuery,
+  ): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
+    const { node, reports } = this.ha;
+    const members = node.members().filter(({ kind }) => kind === "data");
+    const { answers, missing } = await this.#sessions.askEach(
+      members,
+      query,
+      (id) => reports.isLost(id),
+    );
+    return {
+      ...mergeSessionAnswers(answers.map(({ answer }) => answer)),
+      missing,
+    };
+  }
+
+  /** Has the primary examine its databases. */
+  async askMoveRisks(from = ""): Promise<MoveRisks> {
+    const primary = currentPrimary(this.ha.state());
+    if (primary) return await this.#risks.ask(primary.id, from);
+    throw new Problem(
+      "conflict",
+      "There is no primary; see pgraft ctl explain",
+    );
+  }
+
+  #hasLeader(): boolean {
+    const { raftRuns, raft } = this.ha.node;
+    return raftRuns && raft.leadership().leaderId !== 0;
+  }
+
+  #describe(): ClusterDescription {
+    const { node, reports } = this.ha;
+    // An answer can't wait for the file, so it is read for the next one.
+    void this.#readAuthority();
+    const state = this.ha.state();
+    return {
+      apis: [...node.state(MEMBER_TABLE).values()].filter(({ id }) =>
         state.members.has(id)
       ).map(({ api }) => api),
-      access,
-      authority: authority && parseCertificates(authority).join(""),
-      electionTimeoutMs,
-      progress: node.ha
+      access: routerAccessOf(node.config),
+      authority: this.#authority && parseCertificates(this.#authority).join(""),
+      electionTimeoutMs: node.config.raft.electionTimeoutMs,
+      progress: reports.isStarted
         ? PHASES.length * newestEpoch(state) + PHASES.indexOf(state.phase.kind)
         : 0,
-      hasLeader: hasLeader(),
+      hasLeader: this.#hasLeader(),
     };
-  };
-  const attached = node.attachedRouters = new AttachedRouters(source, {
-    describe,
-    clock,
-    onReport,
-  });
-  signal.addEventListener("abort", () => attached.stop());
-  if (config.router.readWrite === null && config.router.readOnly === null) {
-    return;
   }
-  node.router = await Router.start({
-    settings: config.router,
-    certificates,
-    access,
-    electionTimeoutMs,
-    clock,
-    source,
-    onReport,
-  });
-}
 
-/** Passes the routes on to all routers. Call it when the state or a report may have changed. */
-export function refreshRoutes({ router, attachedRouters }: Node): void {
-  router?.refreshRoutes();
-  attachedRouters?.refreshRoutes();
-}
+  #agentQueries(): AgentQueries {
+    const { ha } = this;
+    const { node, reports } = ha;
+    const question = <I, O>(
+      name: string,
+      answer: (input: I) => Promise<O>,
+      timeoutMs = QUESTION_TIMEOUT_MS,
+    ): Question<I, O> => new Question(node, name, answer, { timeoutMs });
+    const verifier = question(
+      "verifier",
+      (user: string) => queryPasswordVerifier(ha.requireInstance(), user),
+    );
+    const flushed = question("flush_position", async (epoch: number) => {
+      const { lsn, isStandby } = await queryWalPosition(ha.requireInstance());
+      return !isStandby && reports.report(node.id)?.primary?.epoch === epoch
+        ? lsn
+        : null;
+    });
+    const replayed = question(
+      "await_replay",
+      async ([epoch, lsn]: [number, number]) => {
+        const report = reports.report(node.id);
+        // A position says nothing in the history of another epoch.
+        if (
+          !ha.local || (report?.primary ?? report?.following)?.epoch !== epoch
+        ) return 0;
+        return await awaitWalPosition(ha.local.instance, {
+          lsn,
+          major: ha.local.binaries.major,
+          clock: node.clock,
+        });
+      },
+    );
+    const findWaiters = createSyncWaiterLookup(ha.local, node.clock);
+    const waiters = question(
+      "sync_waiters",
+      async (_input: null) => [...await findWaiters()],
+      SYNC_WAITERS_TIMEOUT_MS,
+    );
+    return {
+      verifier: (id, user) => verifier.ask(id, user),
+      flushPosition: (id, epoch) => flushed.ask(id, epoch),
+      awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),
+      syncWaiters: async (id) => new Set(await waiters.ask(id, null)),
+      noteCancellingRole: (user) => noteCancellingRole(ha, user),
+      cancel: (request) => this.#cancel(request),
+    };
+  }
 
-/** How far this node's router and those that run alone have come before a planned stop; null without any. */
-export function routerReportOf(
-  { router, attachedRouters }: Node,
-): RouterReport | null {
-  const reports = [router?.report() ?? [], attachedRouters?.reports() ?? []]
-    .flat();
-  if (reports.length === 0) return null;
-  return {
-    ...mergeProgress(reports),
-    patienceMs: Math.max(...reports.map((one) => one.patienceMs)),
-  };
+  async #cancel({ pid, key }: CancelRequest): Promise<CancelLookupResult> {
+    const { node: { clock, signal }, reports } = this.ha;
+    const waitMs = Math.max(0, this.#nextLookupMs - clock.nowMs());
+    if (waitMs > LOOKUP_MS.longestWait) return NO_SESSIONS;
+    this.#nextLookupMs = clock.nowMs() + waitMs + LOOKUP_MS.spacing;
+    if (waitMs > 0) await pause(clock, waitMs, signal);
+    const asked = [...this.ha.state().members.keys()].filter((id) =>
+      !reports.isLost(id)
+    )
+      .map((id) =>
+        this.#sessions.ask(id, { kind: "cancel", pid, key }).catch(() =>
+          NO_SESSIONS
+        )
+      );
+    const taken = Promise.any(
+      asked.map((one) =>
+        one.then((answer) => answer.isTaken ? answer : Promise.reject())
+      ),
+    );
+    return await taken.catch(async () =>
+      mergeSessionAnswers(await Promise.all(asked))
+    );
+  }
 }
 
 /** The list is a parameter of the cluster, so an operator can see it in the history, and clear it. */
-async function noteCancellingRole(node: Node, user: string): Promise<void> {
-  const ha = present(node.ha, "a member");
+async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
   const added = await pollUntil(async () => {
     const { version, parameters } = currentClusterConfig(ha.state());
     const listed = parameters[CANCELLING_ROLES]?.split(",").map((one) =>
@@ -171,105 +303,18 @@ async function noteCancellingRole(node: Node, user: string): Promise<void> {
       expectedVersion: version,
     }).catch(() => null);
   }, {
-    clock: ha.clock,
+    clock: ha.node.clock,
     timeoutMs: NOTE_ROLE_MS.timeout,
     everyMs: NOTE_ROLE_MS.retry,
-    signal: node.stopping.signal,
+    signal: ha.node.signal,
   });
   if (added === null) {
     throw new Error("The cluster's configuration could not be changed");
   }
 }
 
-function agentQueriesOf(node: Node): AgentQueries {
-  const own = createRouterAnswers(node);
-  const clock = systemClock();
-  let nextLookupMs = 0;
-  const peerOf = (id: number): BootstrapPeer => {
-    const peer = node.raft.status().members.find((one) => one.id === id);
-    if (peer) return peer;
-    throw new Error(`Node ${id} is no member`);
-  };
-  const ask = async <K extends keyof RouterAnswers>(
-    id: number,
-    question: K,
-    input: MemberQuestions[K][0],
-  ): Promise<MemberQuestions[K][1]> => {
-    if (id === node.config.node.id) return await own[question](input);
-    const asked = { question, input };
-    return await askPeer(
-      node.relay.http(),
-      peerOf(id),
-      asked,
-      QUESTION_TIMEOUT_MS,
-    );
-  };
-  return {
-    verifier: (id, user) => ask(id, "verifier", { user }),
-    flushPosition: (id, epoch) => ask(id, "flush_position", { epoch }),
-    awaitReplay: (id, epoch, lsn) => ask(id, "await_replay", { epoch, lsn }),
-    syncWaiters: async (id) =>
-      id === node.config.node.id
-        ? await node.syncWaiters()
-        : await queryPeerSyncWaiters(node.relay.http(), peerOf(id)),
-    noteCancellingRole: (user) => noteCancellingRole(node, user),
-    async cancel({ pid, key }): Promise<CancelLookupResult> {
-      const waitMs = Math.max(0, nextLookupMs - clock.nowMs());
-      if (waitMs > LOOKUP_MS.longestWait) return NO_SESSIONS;
-      nextLookupMs = clock.nowMs() + waitMs + LOOKUP_MS.spacing;
-      if (waitMs > 0) await pause(clock, waitMs, node.stopping.signal);
-      const asked = [...node.machine.cluster().members.keys()]
-        .filter((id) => !node.ha?.reports.isLost(id))
-        .map((id) =>
-          ask(id, "routers", { kind: "cancel", pid, key }).catch(() =>
-            NO_SESSIONS
-          )
-        );
-      const taken = Promise.any(
-        asked.map((one) =>
-          one.then((answer) => answer.isTaken ? answer : Promise.reject())
-        ),
-      );
-      return await taken.catch(async () =>
-        mergeSessionAnswers(await Promise.all(asked))
-      );
-    },
-  };
-}
-
-/** Creates a node's answers to the questions of routers, and about its own router. */
-export function createRouterAnswers(node: Node): RouterAnswers {
-  const local = (): LocalPostgres => present(node.local, "PostgreSQL");
-  const report = (): AgentReport | null =>
-    node.ha?.reports.report(node.config.node.id) ?? null;
-  return {
-    verifier: async ({ user }) =>
-      await queryPasswordVerifier(local().instance, user),
-    flush_position: async ({ epoch }) => {
-      const { lsn, isStandby } = await queryWalPosition(local().instance);
-      return !isStandby && report()?.primary?.epoch === epoch ? lsn : null;
-    },
-    // A position says nothing in the history of another epoch.
-    await_replay: async ({ epoch, lsn }) => {
-      if ((report()?.primary ?? report()?.following)?.epoch !== epoch) return 0;
-      const { instance, binaries: { major } } = local();
-      return await awaitWalPosition(instance, {
-        lsn,
-        major,
-        clock: systemClock(),
-      });
-    },
-    routers: async (query) =>
-      mergeSessionAnswers(
-        await Promise.all([node.router, node.attachedRouters].map((one) =>
-          one?.query(query) ?? NO_SESSIONS
-        )),
-      ),
-  };
-}
-
 /** Finds the pids of the local backends that wait for synchronous replication. */
-export type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
+type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
 
 /**
  * Creates the lookup of backends that wait for synchronous replication. Each caller gets the result of a query that

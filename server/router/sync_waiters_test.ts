@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { LocalPostgres } from "../ha/ha.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { createSyncWaiterLookup } from "./service.ts";
 
 Deno.test("one look answers all who asked before it began, and the next one comes after a pause", async () => {

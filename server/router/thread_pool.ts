@@ -1,5 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { threadModuleUrl } from "../platform/os/thread_module.ts";
 import {
   CLIENT_REFUSAL_REASONS,
   type ListeningPorts,
@@ -15,7 +16,6 @@ import {
 } from "./loop/messages.ts";
 import { openSharedState, type SharedState } from "./loop/shared_state.ts";
 import { type Libc, openLibc } from "./loop/sockets.ts";
-import { threadModuleUrl } from "./loop/thread_module.ts";
 import { type LoopStart, THREAD_NAME } from "./loop/worker.ts";
 
 /** Beyond this many pending requests the oldest is dropped: some thread is not responding. */

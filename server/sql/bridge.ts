@@ -3,9 +3,7 @@ import {
   formatHostPort,
   type HostPort,
   messageOf,
-  openFileLimit,
   pause,
-  shareFiles,
   systemClock,
   withTimeout,
 } from "../../base/mod.ts";
@@ -19,12 +17,10 @@ import {
   ClientProtocolError,
   createClientConnection,
 } from "./client_connection.ts";
-import type { BridgeContext } from "./context.ts";
+import { type BridgeContext, MAX_CONNECTIONS } from "./context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
 const LOG = logger("bridge");
-/** How many clients are served at once, on the socket and over TCP together. */
-export const MAX_CONNECTIONS: number = shareFiles(openFileLimit()).bridge;
 /** How long a stop waits for responses in flight. */
 const DRAIN_TIMEOUT_MS = 500;
 const REFUSE_TIMEOUT_MS = 100;
@@ -121,8 +117,8 @@ function acceptClients(
     connection: ClientConnection,
     from: string,
   ): Promise<void> {
-    const { connections } = options.context;
-    connections.now += 1;
+    const { counts } = options.context;
+    counts.connections += 1;
     try {
       await serveSession(connection, { ...options, from });
     } catch (error) {
@@ -133,7 +129,7 @@ function acceptClients(
         });
       }
     } finally {
-      connections.now -= 1;
+      counts.connections -= 1;
       connection.close();
       clients.delete(connection);
     }
@@ -149,7 +145,7 @@ function acceptClients(
       }
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
       const connection = createClientConnection(conn);
-      const isFull = options.context.connections.now >= MAX_CONNECTIONS;
+      const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
       clients.set(
         connection,
         isFull

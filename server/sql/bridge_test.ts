@@ -1,10 +1,10 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import type { ProposeOptions } from "../../raft/mod.ts";
+import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { needing } from "../../tests/kits/programs.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import type { NodeContext } from "../context.ts";
 import { type AuditedCall, createAuditLog } from "../platform/observe/audit.ts";
+import { proposerOf } from "../platform/state/propose.ts";
 import { type BridgeUser, scramKeys } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
@@ -59,7 +59,7 @@ Deno.test({
     ]);
     const audited: AuditedCall[] = [];
     const bridge = await startBridge({
-      context: contextBeforeBootstrap(),
+      context: await contextBeforeBootstrap(),
       audit: { isEnabled: () => true, record: (one) => audited.push(one) },
       traces: () => false,
       socket: null,
@@ -124,8 +124,8 @@ Deno.test({
   },
 });
 
-Deno.test("the bridge lets go of who does not speak its protocol, and serves others", () =>
-  withSocket(contextBeforeBootstrap(), async (path) => {
+Deno.test("the bridge lets go of who does not speak its protocol, and serves others", async () =>
+  withSocket(await contextBeforeBootstrap(), async (path) => {
     assertEquals(((await Deno.stat(path)).mode ?? 0) & 0o777, 0o600);
     const greetings = [
       "GET / HTTP/1.1\r\n\r\n",
@@ -194,15 +194,15 @@ async function withSocket(
   }
 }
 
-Deno.test("a call that comes along with a connection is answered with its opening", () =>
-  withSocket(contextBeforeBootstrap(), async (path) => {
+Deno.test("a call that comes along with a connection is answered with its opening", async () =>
+  withSocket(await contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "pgraft_get_leader");
     using _ = conn;
     assertMatch(told, /A\0\0\0.\0{4}answer\0\{"value":0\}\0Z/s);
   }));
 
-Deno.test("a call that comes along and fails is told of when it is asked for", () =>
-  withSocket(contextBeforeBootstrap(), async (path) => {
+Deno.test("a call that comes along and fails is told of when it is asked for", async () =>
+  withSocket(await contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "nothing");
     using _ = conn;
     assertEquals(told.includes("answer"), false);
@@ -212,10 +212,14 @@ Deno.test("a call that comes along and fails is told of when it is asked for", (
 
 Deno.test("a call that takes long does not keep its client at the door", async () => {
   const done = Promise.withResolvers<void>();
-  const context = contextBeforeBootstrap();
-  const raft = { read: () => done.promise } as unknown as NodeContext["raft"];
-  const node: NodeContext = { ...context.node, stage: () => "running", raft };
-  await withSocket({ ...context, node }, async (path) => {
+  const context = await contextBeforeBootstrap();
+  const raft = { read: () => done.promise } as unknown as RaftServer;
+  Object.assign(context.node, {
+    stage: "running",
+    raft,
+    internal: proposerOf(raft),
+  });
+  await withSocket(context, async (path) => {
     const { conn, told } = await bring(path, "pgraft_log_sync_with_leader");
     using _ = conn;
     assertEquals(told.includes("answer"), false);
@@ -228,21 +232,20 @@ Deno.test("a call that takes long does not keep its client at the door", async (
 
 Deno.test("a change whose client has gone before a leader took it is not wanted any more", async () => {
   const asked = Promise.withResolvers<() => boolean>();
-  const context = contextBeforeBootstrap();
+  const context = await contextBeforeBootstrap();
   const raft = {
     leadership: () => ({ leaderId: 1 }),
     proposeOperation: (_: unknown, { isWanted }: Required<ProposeOptions>) => {
       asked.resolve(isWanted);
       return new Promise(() => {});
     },
-  } as unknown as NodeContext["raft"];
-  const node: NodeContext = {
-    ...context.node,
-    stage: () => "running",
-    tracing: null,
+  } as unknown as RaftServer;
+  Object.assign(context.node, {
+    stage: "running",
     raft,
-  };
-  await withSocket({ ...context, node }, async (path) => {
+    internal: proposerOf(raft),
+  });
+  await withSocket(context, async (path) => {
     const { conn } = await bring(path, "pgraft_kv_reset");
     const isWanted = await asked.promise;
     assertEquals(isWanted(), true);

@@ -5,19 +5,20 @@ import {
   newestGrant,
 } from "../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { raftStatus, requireMember } from "../context.ts";
-import { type HighAvailability, withRequestDeadline } from "../ha/ha.ts";
 import { switchOver } from "../ha/operator_requests.ts";
 import {
   explainToJson,
   memberPostgresToJson,
   syncToJson,
 } from "../ha/responses.ts";
-import { isReachable } from "../ha/status.ts";
 import { notReadyReason } from "../health/routes.ts";
+import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";
-import { Problem } from "../platform/http/problem.ts";
-import type { BridgeContext, BridgeOperation } from "./context.ts";
+import {
+  type BridgeContext,
+  type BridgeOperation,
+  MAX_CONNECTIONS,
+} from "./context.ts";
 import {
   isoTime,
   requireBooleanArgument,
@@ -26,14 +27,13 @@ import {
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
 function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {
-  const stage = node.stage();
-  return stage === "running" || stage === "removed" ? node.raft.status() : null;
+  return node.hasJoined ? node.raft.status() : null;
 }
 
 /** This node's Raft role, as the SQL functions name it. */
 function raftStateName(context: BridgeContext): string {
   const role = raftStatusOrNull(context)?.role;
-  if (role === undefined || context.node.stage() !== "running") {
+  if (role === undefined || context.node.stage !== "running") {
     return "unknown";
   }
   return role === "pre_candidate" ? "candidate" : role;
@@ -55,8 +55,8 @@ function leads(context: BridgeContext): boolean {
 
 /** The node's stage as a legacy background worker state. */
 function workerState({ node }: BridgeContext): string {
-  if (node.isStopping()) return "STOPPING";
-  switch (node.stage()) {
+  if (node.signal.aborted) return "STOPPING";
+  switch (node.stage) {
     case "founding":
     case "joining":
     case "starting":
@@ -70,18 +70,13 @@ function workerState({ node }: BridgeContext): string {
 
 /** Seconds since the agent's start. */
 export function uptimeSeconds({ node }: BridgeContext): number {
-  return Math.round((node.nowMs() - node.startedAtMs) / 1000);
-}
-
-/** A member's name. */
-export function memberDisplayName({ node }: BridgeContext, id: number): string {
-  return node.machine.members().get(id)?.name ?? `node${id}`;
+  return Math.round((node.uptimeMs) / 1000);
 }
 
 function nodesOf(
   context: BridgeContext,
 ): { id: number; address: string; port: number; isLeader: boolean }[] {
-  const { members, leaderId } = raftStatus(context.node);
+  const { members, leaderId } = context.node.status();
   return members.map(({ id, address }) => {
     const at = parseHostPort(address);
     return {
@@ -94,8 +89,8 @@ function nodesOf(
 }
 
 function clusterStatus(context: BridgeContext): Record<string, unknown> {
-  const { messagesReceived, heartbeatsSent, electionsStarted } = context
-    .traffic();
+  const { messagesReceived, heartbeatsSent, electionsStarted } =
+    context.node.peers.traffic;
   return {
     node_id: context.node.id,
     current_term: termOf(context),
@@ -109,25 +104,24 @@ function clusterStatus(context: BridgeContext): Record<string, unknown> {
 }
 
 function ownStatus(context: BridgeContext): Record<string, unknown> {
-  const { node } = context;
-  const ha = node.ha();
-  const state = ha?.state();
-  const report = ha?.reports.report(node.id);
-  const isOpen = state?.phase.kind === "open";
+  const { node, ha } = context;
+  const state = ha.state();
+  const report = ha.reports.report(node.id);
+  const isOpen = state.phase.kind === "open";
   const leaderId = knownLeaderId(context);
   return {
     node_id: node.id,
     node_name: node.name,
-    state: node.stage(),
-    waiting_for: node.waitingFor(),
+    state: node.stage,
+    waiting_for: node.waitingFor,
     raft_state: raftStateName(context),
     term: termOf(context),
     leader_id: leaderId,
     is_leader: leads(context),
     has_quorum: leaderId !== 0,
     num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
-    primary_id: state && isOpen ? currentPrimary(state)?.id ?? 0 : 0,
-    epoch: state ? newestGrant(state)?.epoch ?? 0 : 0,
+    primary_id: isOpen ? currentPrimary(state)?.id ?? 0 : 0,
+    epoch: newestGrant(state)?.epoch ?? 0,
     postgres_role: report?.role ?? null,
     postgres_state: report?.state ?? null,
     uptime_seconds: uptimeSeconds(context),
@@ -145,14 +139,14 @@ function clusterState(context: BridgeContext): Record<string, unknown> {
     address: host,
     port,
     worker_status: workerState(context),
-    initialized: context.node.stage() === "running",
+    initialized: context.node.stage === "running",
     is_leader: leads(context),
   };
 }
 
 function memberState(context: BridgeContext, member: MemberStatus): string {
   if (member.id === knownLeaderId(context)) return "leader";
-  if (!isReachable(context.node, member)) return "unavailable";
+  if (!context.node.isReachable(member)) return "unavailable";
   return member.role === "learner" ? "learner" : "follower";
 }
 
@@ -165,7 +159,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_term: termOf,
   pgraft_is_leader: leads,
   pgraft_get_worker_state: workerState,
-  pgraft_get_applied_index: ({ node }) => raftStatus(node).appliedIndex,
+  pgraft_get_applied_index: ({ node }) => node.status().appliedIndex,
   pgraft_test: () => true,
   pgraft_test_v1: () => 1,
   pgraft_get_stats: (context) =>
@@ -173,7 +167,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       state: raftStateName(context),
       term: termOf(context),
       leader_id: knownLeaderId(context),
-      last_log_index: context.node.machine.log.lastPosition(),
+      last_log_index: context.node.state(REPLICATED_LOG).log.lastPosition(),
     }),
   pgraft_get_nodes: (context) =>
     nodesOf(context).map(({ id, isLeader, ...at }) => ({
@@ -191,11 +185,11 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     }),
   pgraft_get_nodes_from_raft: (context) =>
     JSON.stringify(
-      raftStatus(context.node).members.map((member) => ({
+      context.node.status().members.map((member) => ({
         id: member.id,
-        name: memberDisplayName(context, member.id),
+        name: context.node.nameOf(member.id),
         address: member.address,
-        active: isReachable(context.node, member),
+        active: context.node.isReachable(member),
       })),
     ),
   pgraft_get_node_info: (context) => {
@@ -217,7 +211,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     has_quorum: knownLeaderId(context) !== 0,
   }],
   pgraft_force_election: async ({ node }) => {
-    requireMember(node);
+    node.requireMember();
     node.raft.forceElection();
     await waitForNewLeader(node, ({ id }) => id === node.id);
     return true;
@@ -232,7 +226,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     is_running: workerState(context) === "RUNNING",
   }],
   pgraft_nodes: (context) => {
-    const { members, term } = raftStatus(context.node);
+    const { members, term } = context.node.status();
     return nodesOf(context).map(({ id, address, port, isLeader }, i) => ({
       node_id: id,
       address,
@@ -243,16 +237,6 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     }));
   },
 };
-
-/** Returns the high availability service. Throws until the node runs as a member. */
-function requireBridgeHa({ node }: BridgeContext): HighAvailability {
-  const ha = node.ha();
-  if (ha) return ha;
-  throw new Problem(
-    "no_quorum",
-    node.waitingFor() ?? "The node has not joined the cluster yet",
-  );
-}
 
 function recordRow(record: HistoryRecord): Record<string, unknown> {
   return {
@@ -276,7 +260,7 @@ function recordRow(record: HistoryRecord): Record<string, unknown> {
 
 function explain(context: BridgeContext): unknown {
   const { findings, members } = explainToJson(
-    requireBridgeHa(context),
+    context.ha.joined(),
   );
   return [...findings, ...members].map(({ member, code, text }) => ({
     member,
@@ -286,7 +270,7 @@ function explain(context: BridgeContext): unknown {
 }
 
 function replication(context: BridgeContext): unknown {
-  const ha = requireBridgeHa(context);
+  const ha = context.ha.joined();
   const sync = syncToJson(ha)?.standbys;
   const ids = Array.isArray(sync) ? sync : [];
   return [...ha.state().members.keys()].map((id) => {
@@ -294,7 +278,7 @@ function replication(context: BridgeContext): unknown {
     const report = ha.reports.report(id);
     return {
       node_id: id,
-      name: memberDisplayName(context, id),
+      name: context.node.nameOf(id),
       role: postgres?.role,
       state: postgres?.state,
       epoch: report?.position?.epoch ?? 0,
@@ -313,19 +297,19 @@ function replication(context: BridgeContext): unknown {
 /** The operations for switchover, failover history and replication status. */
 export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_switchover: async (context, args, end) => {
-    requireMember(context.node);
+    context.node.requireMember();
     const target = (args[0] ?? null) === null
       ? null
       : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
     const { primary, epoch } = await switchOver(
-      withRequestDeadline(requireBridgeHa(context), end),
+      context.ha.forCall({ end }),
       target,
     );
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: explain,
   pgraft_failover_history: (context) =>
-    requireBridgeHa(context).state().history.toReversed().map(recordRow),
+    context.ha.joined().state().history.toReversed().map(recordRow),
   replication,
 };
 
@@ -336,25 +320,25 @@ function clusterHealth(context: BridgeContext): string {
     overall_status: seen.status,
     healthy_nodes: seen.healthyNodes,
     total_nodes: seen.totalNodes,
-    failed_checks: health.failedChecks(),
+    failed_checks: health.failedChecks,
     warnings_count: seen.warnings.length,
     errors_count: seen.errors.length,
-    last_check: isoTime(health.lastCheckMs()),
-    last_healthy: isoTime(health.lastHealthyMs()),
+    last_check: isoTime(health.lastCheckMs),
+    last_healthy: isoTime(health.lastHealthyMs),
     uptime_seconds: uptimeSeconds(context),
   });
 }
 
 function performance(context: BridgeContext): string {
-  const counts = context.activity.counts();
+  const counts = context.node.activity.counts();
   const good = counts.requests - counts.failed;
   return JSON.stringify({
     total_requests: counts.requests,
     successful_requests: good,
     failed_requests: counts.failed,
     success_rate: counts.requests === 0 ? 1 : good / counts.requests,
-    current_connections: context.connections.now,
-    max_connections: context.connections.max,
+    current_connections: context.counts.connections,
+    max_connections: MAX_CONNECTIONS,
     heartbeat_count: counts.heartbeats,
     election_count: counts.elections,
     log_entries_appended: counts.appended,
@@ -365,25 +349,25 @@ function performance(context: BridgeContext): string {
 }
 
 function system(context: BridgeContext): string {
-  const counts = context.activity.counts();
+  const counts = context.node.activity.counts();
   return JSON.stringify({
     metrics_initialized: true,
     total_requests: counts.requests,
-    current_connections: context.connections.now,
-    max_connections: context.connections.max,
+    current_connections: context.counts.connections,
+    max_connections: MAX_CONNECTIONS,
     last_activity: isoTime(counts.lastAtMs),
     uptime_seconds: uptimeSeconds(context),
   });
 }
 
 function quorum(context: BridgeContext): string {
-  const { members, leaderId } = raftStatus(context.node);
+  const { members, leaderId } = context.node.status();
   const voters = members.filter(({ role }) => role !== "learner");
   return JSON.stringify({
     has_quorum: leaderId !== 0,
     voters: voters.length,
     required: Math.floor(voters.length / 2) + 1,
-    reachable: voters.filter((one) => isReachable(context.node, one)).length,
+    reachable: voters.filter((one) => context.node.isReachable(one)).length,
     leader_id: leaderId,
   });
 }
@@ -392,36 +376,38 @@ function quorum(context: BridgeContext): string {
 export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
   pgraft_is_cluster_healthy: ({ health }) => health.check().status === "ok",
-  pgraft_is_healthy: ({ node }) => {
-    const trouble = node.ha()?.reports.report(node.id)?.trouble ?? null;
+  pgraft_is_healthy: ({ node, ha }) => {
+    const trouble = ha.reports.report(node.id)?.trouble ?? null;
     return notReadyReason(node) === null && trouble === null;
   },
   pgraft_get_performance_metrics: performance,
   pgraft_get_system_stats: system,
   pgraft_get_quorum_status: quorum,
-  pgraft_reset_metrics: ({ activity }) => {
+  pgraft_reset_metrics: ({ node: { activity } }) => {
     activity.reset();
     return true;
   },
-  pgraft_get_metrics: async ({ metricSamples }) =>
-    (await metricSamples()).map(({ name, pairs, value }) => ({
+  pgraft_get_metrics: async ({ measure }) =>
+    (await measure()).samples().map(({ name, pairs, value }) => ({
       name,
       labels: JSON.stringify(Object.fromEntries(pairs)),
       value: String(value),
     })),
-  pgraft_set_debug: ({ setDebug }, args) => {
-    setDebug(requireBooleanArgument(args, 0, "enabled"));
+  pgraft_set_debug: ({ node }, args) => {
+    node.logLevel.override(
+      requireBooleanArgument(args, 0, "enabled") ? "debug" : null,
+    );
     return true;
   },
-  pgraft_get_logs: ({ recentLogs }) =>
-    recentLogs().map(({ atMs, level, source, message }) => ({
+  pgraft_get_logs: ({ node }) =>
+    node.host.recentLogs().map(({ atMs, level, source, message }) => ({
       logged_at: isoTime(atMs),
       level,
       source,
       message,
     })),
   settings: ({ settings }) =>
-    settings().map((one) => ({
+    settings.views().map((one) => ({
       name: one.name,
       setting: one.setting,
       unit: one.unit,
@@ -440,20 +426,20 @@ function formation(context: BridgeContext): unknown {
   return [{
     cluster_name: node.clusterName,
     cluster_id: node.clusterNumber,
-    state: node.stage(),
-    waiting_for: node.waitingFor(),
+    state: node.stage,
+    waiting_for: node.waitingFor,
     num_nodes: members.length,
     voters: members.filter(({ role }) => role !== "learner").length,
     reachable_nodes: members.filter((one) =>
-      isReachable(context.node, one)
+      context.node.isReachable(one)
     ).length,
     has_quorum: knownLeaderId(context) !== 0,
   }];
 }
 
 function elections(context: BridgeContext): unknown {
-  const { heartbeatsSent, electionsStarted } = context.traffic();
-  const settings = context.settings();
+  const { heartbeatsSent, electionsStarted } = context.node.peers.traffic;
+  const settings = context.settings.views();
   const ms = (name: string): number | null => {
     const view = settings.find((one) => one.name === `pgraft.${name}`);
     return view ? Number(view.setting) : null;
@@ -472,16 +458,16 @@ function elections(context: BridgeContext): unknown {
 
 function network(context: BridgeContext): unknown {
   const { node } = context;
-  const others = raftStatus(node).members.filter(({ id }) => id !== node.id);
+  const others = node.status().members.filter(({ id }) => id !== node.id);
   return others.map((member) => {
-    const link = context.link(member.id);
+    const link = node.peers.http.stats().get(member.id);
     return {
       node_id: member.id,
-      name: memberDisplayName(context, member.id),
+      name: context.node.nameOf(member.id),
       address: member.address,
-      is_reached: isReachable(context.node, member),
+      is_reached: context.node.isReachable(member),
       sending: link?.sending ?? false,
-      receiving: link?.receiving ?? false,
+      receiving: (link?.receivingSinceMs ?? null) !== null,
       rtt_ms: link?.rttMs ?? null,
       messages_received: link?.receivedMessages ?? 0,
       messages_queued: link?.queuedMessages ?? 0,
@@ -496,11 +482,11 @@ function health({ health }: BridgeContext): unknown {
     overall_status: seen.status,
     healthy_nodes: seen.healthyNodes,
     total_nodes: seen.totalNodes,
-    failed_checks: health.failedChecks(),
+    failed_checks: health.failedChecks,
     warnings: seen.warnings.join("; "),
     errors: seen.errors.join("; "),
-    last_check: isoTime(health.lastCheckMs()),
-    last_healthy: isoTime(health.lastHealthyMs()),
+    last_check: isoTime(health.lastCheckMs),
+    last_healthy: isoTime(health.lastHealthyMs),
   }];
 }
 
@@ -511,16 +497,16 @@ export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   network_status: network,
   health_status: health,
   cluster_events: (context) =>
-    requireBridgeHa(context).state().history.toReversed().map((record) => ({
+    context.ha.joined().state().history.toReversed().map((record) => ({
       id: record.epoch,
       event_type: record.kind,
       node_id: record.to,
       details: record.why,
       timestamp: isoTime(record.openedAtMs ?? record.grantedAtMs),
     })),
-  watch_status: ({ node, watchers }) => {
-    const revision = node.machine.kv.revision();
-    return watchers().map(({ id, told, through }) => ({
+  watch_status: ({ node, hub }) => {
+    const revision = node.state(KV).revision();
+    return hub.list().map(({ id, told, through }) => ({
       watcher_id: id,
       is_active: true,
       watch_count: told,

@@ -1,25 +1,23 @@
-import {
-  proposePart,
-  raftStatus,
-  requireJoined,
-  requireMember,
-} from "../context.ts";
-import { decodeLogResult, encodeLogOperation } from "../kv/log_machine.ts";
 import { encodeKvOperation, type KvOperation } from "../kv/operation.ts";
 import { decodeKvResult, type KvResult } from "../kv/result.ts";
-import { readWithConsistency } from "../kv/routes.ts";
+import {
+  appendToLog,
+  KV,
+  REPLICATED_LOG,
+  termAtPosition,
+} from "../kv/state.ts";
 import {
   type CallDeadline,
   Problem,
   proposeLimitsFor,
 } from "../platform/http/problem.ts";
-import { whenApplied } from "../platform/state/propose.ts";
 import {
   type BridgeContext,
   type BridgeOperation,
   proposeOptions,
 } from "./context.ts";
 import { targetTableOf } from "./executor.ts";
+import { SQL_QUEUE } from "./queue.ts";
 import {
   type BridgeArgument,
   encodeSqlText,
@@ -33,10 +31,10 @@ import {
 } from "./statement.ts";
 import { redactSqlLiterals } from "./statements.ts";
 import {
-  encodeSubmission,
   findSqlOperation,
   operationToJson,
   submissionIndex,
+  submissionOf,
   waitForSqlOperation,
 } from "./submit.ts";
 
@@ -58,11 +56,11 @@ async function change(
   end: CallDeadline,
 ): Promise<Done> {
   const { node } = context;
-  requireMember(node);
+  node.requireMember();
   const options = proposeOptions(context, end);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(
-    await proposePart(node, { part: "kv", once: null, data }, options),
+    await node.proposer.propose(KV, data, options),
   );
   if (result.type !== "refused") return result;
   const code = result.reason === "full" ? "busy" : "bad_request";
@@ -88,7 +86,7 @@ async function put(
   const atMs = Date.now();
   const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
   await change(context, set, end);
-  context.keys.puts += 1;
+  context.counts.puts += 1;
   return true;
 }
 
@@ -105,7 +103,7 @@ async function remove(
     rangeEnd: "",
     returnPrevious: false,
   }, end);
-  context.keys.deletes += 1;
+  context.counts.deletes += 1;
   return result.type === "delete" && result.deleted > 0;
 }
 
@@ -116,12 +114,8 @@ async function get(
   const key = keyOf(args);
   if (key === null) return null;
   const { node } = context;
-  const record = await readWithConsistency(
-    node,
-    false,
-    () => node.machine.kv.get(key),
-  );
-  context.keys.gets += 1;
+  const record = await node.read(() => node.state(KV).get(key));
+  context.counts.gets += 1;
   return record === null
     ? null
     : requireByteStringText(record.value, `The value of "${args[0]}"`);
@@ -134,33 +128,29 @@ async function exists(
   const key = keyOf(args);
   if (key === null) return false;
   const { node } = context;
-  context.keys.gets += 1;
-  return await readWithConsistency(
-    node,
-    false,
-    () => node.machine.kv.get(key) !== null,
-  );
+  context.counts.gets += 1;
+  return await node.read(() => node.state(KV).get(key) !== null);
 }
 
 function stats(context: BridgeContext): Record<string, number> {
-  const { node, keys } = context;
-  const { appliedIndex } = raftStatus(node);
-  const count = node.machine.kv.size();
+  const { node, counts } = context;
+  const { appliedIndex } = node.status();
+  const count = node.state(KV).size();
   return {
     num_entries: count,
-    total_operations: keys.puts + keys.deletes + keys.gets,
+    total_operations: counts.puts + counts.deletes + counts.gets,
     last_applied_index: appliedIndex,
-    puts: keys.puts,
-    deletes: keys.deletes,
-    gets: keys.gets,
+    puts: counts.puts,
+    deletes: counts.deletes,
+    gets: counts.gets,
     active_entries: count,
     deleted_entries: 0,
   };
 }
 
 function listHere({ node }: BridgeContext): unknown {
-  raftStatus(node);
-  const { records } = node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS });
+  node.status();
+  const { records } = node.state(KV).list(EVERYTHING, { limit: MAX_KEYS });
   return records.map((record) => ({
     key: formatTextOrHex(record.key),
     value: formatTextOrHex(record.value),
@@ -184,10 +174,8 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_kv_delete: remove,
   pgraft_kv_exists: exists,
   pgraft_kv_list_keys: async ({ node }) => {
-    const keys = await readWithConsistency(
-      node,
-      false,
-      () => node.machine.kv.list(EVERYTHING, { limit: MAX_KEYS }).records,
+    const keys = await node.read(() =>
+      node.state(KV).list(EVERYTHING, { limit: MAX_KEYS }).records
     );
     return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
   },
@@ -198,7 +186,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return [{ ...counts, status }];
   },
   pgraft_kv_compact: ({ node }) => {
-    raftStatus(node);
+    node.status();
     node.raft.takeSnapshot();
     return true;
   },
@@ -213,8 +201,8 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   kv_status: listHere,
   kv: listHere,
   endpoint_hashkv: ({ node }) => {
-    raftStatus(node);
-    const { kv } = node.machine;
+    node.status();
+    const kv = node.state(KV);
     return [{
       endpoint: node.apiAddress,
       hash: kv.digest(),
@@ -222,8 +210,8 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     }];
   },
   snapshot_status: ({ node }) => {
-    raftStatus(node);
-    const { kv } = node.machine;
+    node.status();
+    const kv = node.state(KV);
     return [{
       hash: kv.digest(),
       revision: kv.revision(),
@@ -246,22 +234,19 @@ async function append(
   end: CallDeadline,
 ): Promise<true> {
   const { node } = context;
-  const data = encodeLogOperation({
-    type: "append",
-    data: new TextEncoder().encode(text),
-  });
   try {
-    requireMember(node);
+    node.requireMember();
     const options = proposeOptions(context, end);
-    const operation = { part: "log", once: null, data } as const;
-    const result = decodeLogResult(
-      await proposePart(node, operation, options),
+    const result = await appendToLog(
+      node,
+      new TextEncoder().encode(text),
+      (data) => node.proposer.propose(REPLICATED_LOG, data, options),
     );
     if (result.type === "refused") {
       throw new SqlProblem("22023", result.message);
     }
   } catch (error) {
-    context.failedAppends.count += 1;
+    context.counts.failedAppends += 1;
     throw error;
   }
   return true;
@@ -271,10 +256,10 @@ async function readEntry(
   { node }: BridgeContext,
   index: number,
 ): Promise<Entry> {
-  const { log } = node.machine;
-  const read = await readWithConsistency(node, false, () => ({
+  const { log } = node.state(REPLICATED_LOG);
+  const read = await node.read(() => ({
     data: log.read(index),
-    term: node.machine.logTerm(index),
+    term: termAtPosition(node.state(REPLICATED_LOG).terms, index),
     first: log.firstPosition(),
     last: log.lastPosition(),
   }));
@@ -295,11 +280,10 @@ async function committed(
   { node }: BridgeContext,
   index: number,
 ): Promise<true> {
-  requireMember(node);
-  const { log } = node.machine;
+  node.requireMember();
+  const { log } = node.state(REPLICATED_LOG);
   const never = new AbortController().signal;
-  const isThere = await whenApplied(
-    node,
+  const isThere = await node.waitFor(
     () => log.lastPosition() >= index,
     COMMIT_WAIT_MS,
     never,
@@ -311,9 +295,9 @@ async function committed(
   );
 }
 
-function logStats({ node, failedAppends }: BridgeContext): unknown {
-  raftStatus(node);
-  const { log } = node.machine;
+function logStats({ node, counts }: BridgeContext): unknown {
+  node.status();
+  const { log } = node.state(REPLICATED_LOG);
   const last = log.lastPosition();
   return [{
     log_size: last - log.firstPosition() + 1,
@@ -323,13 +307,13 @@ function logStats({ node, failedAppends }: BridgeContext): unknown {
     replicated: last,
     committed: last,
     applied: last,
-    errors: failedAppends.count,
+    errors: counts.failedAppends,
   }];
 }
 
-function logStatus({ node, failedAppends }: BridgeContext): unknown {
-  const { commitIndex, lastIndex, appliedIndex } = raftStatus(node);
-  const { log } = node.machine;
+function logStatus({ node, counts }: BridgeContext): unknown {
+  const { commitIndex, lastIndex, appliedIndex } = node.status();
+  const { log } = node.state(REPLICATED_LOG);
   const last = Math.min(log.lastPosition(), INTEGER_MAX);
   return [{
     node_id: node.id,
@@ -340,7 +324,7 @@ function logStatus({ node, failedAppends }: BridgeContext): unknown {
     replicated: commitIndex === lastIndex,
     committed: commitIndex === lastIndex,
     applied: appliedIndex === commitIndex,
-    errors: failedAppends.count,
+    errors: counts.failedAppends,
   }];
 }
 
@@ -350,7 +334,7 @@ async function appendInTerm(
   end: CallDeadline,
 ): Promise<true> {
   const term = requireNumberArgument(args, 0, "term");
-  const now = raftStatus(context.node).term;
+  const now = context.node.status().term;
   if (term !== now) {
     throw new Problem(
       "conflict",
@@ -379,18 +363,20 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_commit_log: (context, args) => committed(context, positionOf(args)),
   pgraft_get_log: ({ node }) => {
-    raftStatus(node);
-    const last = node.machine.log.lastPosition();
+    node.status();
+    const last = node.state(REPLICATED_LOG).log.lastPosition();
     return JSON.stringify({
       last_log_index: last,
-      last_log_term: last === 0 ? 0 : node.machine.logTerm(last),
+      last_log_term: last === 0
+        ? 0
+        : termAtPosition(node.state(REPLICATED_LOG).terms, last),
       commit_index: last,
     });
   },
   pgraft_log_get_stats: logStats,
   pgraft_log_status: logStatus,
   pgraft_log_sync_with_leader: async ({ node }) => {
-    requireMember(node);
+    node.requireMember();
     await node.raft.read(() => {});
     return true;
   },
@@ -401,16 +387,16 @@ async function submit(
   args: readonly BridgeArgument[],
   end: CallDeadline,
 ): Promise<number> {
-  requireMember(node);
-  const data = encodeSubmission({
+  node.requireMember();
+  const command = submissionOf({
     sql: requireTextArgument(args, 0, "sql"),
     kind: requireTextArgument(args, 1, "kind"),
     database: requireTextArgument(args, 2, "database"),
     role: requireTextArgument(args, 3, "role"),
   });
-  const operation = { part: "sql", once: null, data } as const;
+
   return submissionIndex(
-    await proposePart(node, operation, proposeLimitsFor(end)),
+    await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)),
   );
 }
 
@@ -426,8 +412,8 @@ function unknown(index: number): SqlProblem {
 }
 
 function mapping({ node }: BridgeContext): unknown {
-  requireJoined(node);
-  return node.machine.sql().operations.flatMap((operation) => {
+  node.requireJoined();
+  return node.state(SQL_QUEUE).operations.flatMap((operation) => {
     const { index, kind, sql, database, role, outcome } = operation;
     if (outcome?.state !== "done") return [];
     return [{
@@ -463,11 +449,7 @@ export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_execute_result: async ({ node }, args) => {
     const index = indexOf(args);
-    const operation = await readWithConsistency(
-      node,
-      false,
-      () => findSqlOperation(node, index),
-    );
+    const operation = await node.read(() => findSqlOperation(node, index));
     if (!operation) throw unknown(index);
     return [operationToJson(operation)];
   },

@@ -6,7 +6,7 @@ import {
   type RaftTimingResult,
   type RaftTimingSettings,
   validateRaftTiming,
-} from "../platform/state/raft_timing.ts";
+} from "../platform/state/parts.ts";
 import {
   formatGucValue,
   GUC_DEFINITIONS,

@@ -8,7 +8,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type {
   RaftTimingChange,
   RaftTimingSettings,
-} from "../platform/state/raft_timing.ts";
+} from "../platform/state/parts.ts";
 import { createGucService, type GucService } from "./guc_service.ts";
 import type { LiveSettings } from "./guc_table.ts";
 

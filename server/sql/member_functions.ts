@@ -2,18 +2,15 @@ import {
   formatHostPort,
   type HostPort,
   isLoopback,
-  messageOf,
   parseHostPort,
 } from "../../base/mod.ts";
-import { type LeaderOperation, raftStatus, requireMember } from "../context.ts";
-import { clusterToJson, isReachable } from "../ha/status.ts";
-import { removeMember } from "../members/routes.ts";
+import { clusterToJson } from "../health/status.ts";
 import { type CallDeadline, Problem } from "../platform/http/problem.ts";
-import { memberDisplayName, uptimeSeconds } from "./cluster_functions.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { uptimeSeconds } from "./cluster_functions.ts";
 import {
   type BridgeContext,
   type BridgeOperation,
-  type JoinerIdentity,
   requireLeader,
 } from "./context.ts";
 import {
@@ -41,7 +38,7 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
 
 /** Throws unless this node is a running member. */
 function requireRunning({ node }: BridgeContext): true {
-  requireMember(node);
+  node.requireMember();
   return true;
 }
 
@@ -51,12 +48,12 @@ function init(context: BridgeContext, args: readonly BridgeArgument[]): true {
 }
 
 function requireOwn(
-  { node }: BridgeContext,
+  { node, ha }: BridgeContext,
   args: readonly BridgeArgument[],
 ): void {
   const id = requireNumberArgument(args, 0, "node_id", IDS);
   const given = addressAt(args, 1, 2);
-  const member = node.ha()?.state().members.get(node.id);
+  const member = ha.state().members.get(node.id);
   const own = [
     parseHostPort(node.raftAddress),
     member ? { host: member.host, port: member.port } : null,
@@ -97,24 +94,22 @@ async function add(
 ): Promise<true> {
   requireRunning(context);
   requireLeader(context);
-  const { node } = context;
   const isShort = args.length === 2;
   const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
   const address = isShort
     ? peerAt(args)
     : formatHostPort(addressAt(args, 1, 2));
   refuseDouble(context, id, address);
-  const { incarnation, key } = await identityOf(context, id, address);
-  const order: LeaderOperation = {
-    kind: "add",
-    id,
-    incarnation,
-    key,
-    address,
-    role: "voter",
-    expectedIndex: null,
-  };
-  await node.order(order, end);
+  await context.members.add(
+    { id, address },
+    end,
+    (why) =>
+      new SqlProblem(
+        "08001",
+        why,
+        "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
+      ),
+  );
   return true;
 }
 
@@ -130,7 +125,7 @@ function refuseDouble(
   id: number,
   address: string,
 ): void {
-  const { members } = raftStatus(node);
+  const { members } = node.status();
   const same = members.find((member) =>
     member.id === id || member.address === address
   );
@@ -139,22 +134,6 @@ function refuseDouble(
     "42710",
     `Node ${same.id} at ${same.address} is a member already`,
   );
-}
-
-async function identityOf(
-  context: BridgeContext,
-  id: number,
-  address: string,
-): Promise<JoinerIdentity> {
-  try {
-    return await context.identityAt(id, address);
-  } catch (error) {
-    throw new SqlProblem(
-      "08001",
-      `No node ${id} answers at ${address}: ${messageOf(error)}`,
-      "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
-    );
-  }
 }
 
 async function remove(
@@ -166,10 +145,10 @@ async function remove(
   const id = requireNumberArgument(args, 0, "node_id", IDS);
   requireLeader(context);
   const { node } = context;
-  if (!raftStatus(node).members.some((member) => member.id === id)) {
+  if (!node.status().members.some((member) => member.id === id)) {
     throw new Problem("not_found", `Node ${id} is no member of the cluster`);
   }
-  await removeMember(node, id, { force: false, keepsSecret: false, end });
+  await context.members.remove(id, end);
   return true;
 }
 
@@ -210,11 +189,11 @@ function url(scheme: string, address: string): string {
 }
 
 function apiOf({ node }: BridgeContext, id: number): string {
-  return node.machine.members().get(id)?.api ?? "";
+  return node.state(MEMBER_TABLE).get(id)?.api ?? "";
 }
 
 function memberList(context: BridgeContext): unknown {
-  const { members, leaderId } = raftStatus(context.node);
+  const { members, leaderId } = context.node.status();
   const { peers, api } = context.node.schemes;
   return members.map((member) => ({
     memberID: String(member.id),
@@ -222,18 +201,18 @@ function memberList(context: BridgeContext): unknown {
     clientURLs: url(api, apiOf(context, member.id)),
     status: member.id === leaderId
       ? "leader"
-      : isReachable(context.node, member)
+      : context.node.isReachable(member)
       ? "follower"
       : "unavailable",
   }));
 }
 
 function memberDetails(context: BridgeContext): unknown {
-  const { members, leaderId } = raftStatus(context.node);
+  const { members, leaderId } = context.node.status();
   const { peers, api } = context.node.schemes;
   return members.map((member) => ({
     ID: String(member.id),
-    Name: memberDisplayName(context, member.id),
+    Name: context.node.nameOf(member.id),
     PeerURLs: url(peers, member.address),
     ClientURLs: url(api, apiOf(context, member.id)),
     IsLeader: member.id === leaderId,
@@ -242,18 +221,18 @@ function memberDetails(context: BridgeContext): unknown {
 }
 
 function clusterHealth(context: BridgeContext): unknown {
-  const { members, leaderId } = raftStatus(context.node);
+  const { members, leaderId } = context.node.status();
   return members.map((member) => ({
-    member: memberDisplayName(context, member.id),
+    member: context.node.nameOf(member.id),
     isLeader: member.id === leaderId,
     isLearner: member.role === "learner",
-    health: isReachable(context.node, member),
+    health: context.node.isReachable(member),
   }));
 }
 
 function endpointStatus(context: BridgeContext): unknown {
   const { node } = context;
-  const raft = raftStatus(node);
+  const raft = node.status();
   return [{
     endpoint: node.apiAddress,
     isLeader: raft.leaderId === node.id,
@@ -268,22 +247,20 @@ function endpointStatus(context: BridgeContext): unknown {
 }
 
 async function endpointHealth({ node }: BridgeContext): Promise<unknown> {
-  const startedAtMs = node.nowMs();
+  const startedAtMs = node.clock.nowMs();
   let health = true;
   try {
-    raftStatus(node);
+    node.status();
     await node.raft.read(() => {}, { timeoutMs: TRY_TIMEOUT_MS });
   } catch {
     health = false;
   }
-  const took = `${(node.nowMs() - startedAtMs).toFixed(3)}ms`;
+  const took = `${(node.clock.nowMs() - startedAtMs).toFixed(3)}ms`;
   return [{ endpoint: node.apiAddress, health, took }];
 }
 
-function overview({ node }: BridgeContext): unknown {
-  const { leader_id, primary, sync, members } = clusterToJson(
-    node,
-  );
+function overview({ ha }: BridgeContext): unknown {
+  const { leader_id, primary, sync, members } = clusterToJson(ha);
   return members.map((member) => ({
     node_id: member.id,
     name: member.name,
@@ -311,7 +288,7 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   member_details: memberDetails,
   cluster_health: clusterHealth,
   cluster_info: ({ node }) => {
-    const raft = raftStatus(node);
+    const raft = node.status();
     return [{
       clusterID: node.clusterNumber,
       memberCount: raft.members.length,
@@ -323,10 +300,10 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   },
   endpoint_status: endpointStatus,
   endpoint_health: endpointHealth,
-  auth_status: ({ hasAdminToken }) => [{
-    enabled: hasAdminToken,
+  auth_status: ({ node }) => [{
+    enabled: node.config.api.tokenFile !== null,
     revision: 0,
   }],
   alarm_list: ({ node }) =>
-    node.isDiskFull() ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
+    node.isDiskFull ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
 };

@@ -1,4 +1,6 @@
 import type { RaftOperationKind } from "../../raft/mod.ts";
+import { openEpochOf } from "../ha/state.ts";
+import { valuePart } from "../platform/state/machine.ts";
 
 /** Statements committed through Raft, for the primary to run. */
 export interface SqlOperation {
@@ -27,7 +29,7 @@ export interface SqlOutcome {
 }
 
 /** A command that changes the queue. */
-type SqlCommand =
+export type SqlCommand =
   | {
     readonly type: "submit";
     readonly kind: RaftOperationKind;
@@ -74,45 +76,27 @@ export function nextSqlOperation(
   return operations.find(({ outcome }) => outcome === null) ?? null;
 }
 
-/** Encodes a command. */
-export function encodeSqlCommand(command: SqlCommand): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(command));
-}
-
-/**
- * Applies a command.
- *
- * @param queue The queue before.
- * @param data The command.
- * @param at The command's log position, and the epoch of the open primary (0 for none).
- * @returns The new queue and the result.
- */
-export function applySql(
-  queue: SqlQueue,
-  data: Uint8Array,
-  at: {
-    readonly index: number;
-    readonly term: number;
-    readonly openEpoch: number;
-  },
-): { readonly queue: SqlQueue; readonly result: SqlResult } {
-  const command: SqlCommand = JSON.parse(new TextDecoder().decode(data));
-  return command.type === "submit"
-    ? submit(queue, command, at)
-    : finish(queue, command, at.openEpoch);
-}
+export const SQL_QUEUE = valuePart<SqlQueue, SqlCommand, SqlResult>({
+  id: 6,
+  name: "sql",
+  empty: EMPTY_SQL_QUEUE,
+  apply: (queue, command, entry) =>
+    command.type === "submit"
+      ? submit(queue, command, entry)
+      : finish(queue, command, openEpochOf(entry.machine)),
+});
 
 function submit(
   queue: SqlQueue,
   { kind, sql, database, role, atMs }: Extract<SqlCommand, { type: "submit" }>,
   { index, term }: { readonly index: number; readonly term: number },
-): { readonly queue: SqlQueue; readonly result: SqlResult } {
+): { readonly state: SqlQueue; readonly result: SqlResult } {
   const waiting = queue.operations.filter(({ outcome }) => outcome === null);
   const chars = charsOf(waiting) + sql.length;
   if (waiting.length >= MAX_SQL_WAITING || chars > MAX_SQL_WAITING_CHARS) {
     const why =
       `${waiting.length} operations wait for a primary already; try again when there are fewer`;
-    return { queue, result: { kind: "refused", why } };
+    return { state: queue, result: { kind: "refused", why } };
   }
   const operation: SqlOperation = {
     index,
@@ -125,7 +109,7 @@ function submit(
     outcome: null,
   };
   return {
-    queue: { operations: [...queue.operations, operation] },
+    state: { operations: [...queue.operations, operation] },
     result: { kind: "queued", index },
   };
 }
@@ -135,19 +119,19 @@ function finish(
   queue: SqlQueue,
   { index, outcome, sql }: Extract<SqlCommand, { type: "finish" }>,
   openEpoch: number,
-): { readonly queue: SqlQueue; readonly result: SqlResult } {
+): { readonly state: SqlQueue; readonly result: SqlResult } {
   const isNext = nextSqlOperation(queue)?.index === index;
   if (!isNext || outcome.epoch !== openEpoch) {
     const why = isNext
       ? `Epoch ${outcome.epoch} is over`
       : `It is not operation ${index}'s turn`;
-    return { queue, result: { kind: "refused", why } };
+    return { state: queue, result: { kind: "refused", why } };
   }
   const operations = queue.operations.map((one) =>
     one.index === index ? { ...one, sql, outcome } : one
   );
   return {
-    queue: { operations: withoutOldest(operations) },
+    state: { operations: withoutOldest(operations) },
     result: { kind: "done" },
   };
 }

@@ -1,28 +1,45 @@
 import { assertEquals } from "@std/assert";
+import type { NodeMachine } from "../platform/state/machine.ts";
 import {
-  applySql,
   EMPTY_SQL_QUEUE,
-  encodeSqlCommand,
   MAX_SQL_RESULTS,
   MAX_SQL_WAITING,
   nextSqlOperation,
+  SQL_QUEUE,
+  type SqlCommand,
   type SqlQueue,
   type SqlResult,
 } from "./queue.ts";
+
+function apply(
+  queue: SqlQueue,
+  command: SqlCommand,
+  { index, openEpoch }: { index: number; openEpoch: number },
+): { readonly queue: SqlQueue; readonly result: SqlResult } {
+  const machine = {
+    get: () => ({ phase: { kind: "open", epoch: openEpoch } }),
+  } as unknown as NodeMachine;
+  const { state, result } = SQL_QUEUE.apply(queue, command, {
+    index,
+    term: 3,
+    machine,
+  });
+  return { queue: state, result };
+}
 
 function submitted(queue: SqlQueue, index: number): {
   readonly queue: SqlQueue;
   readonly result: SqlResult;
 } {
-  const data = encodeSqlCommand({
+  const command = {
     type: "submit",
     kind: "custom",
     sql: `select ${index}`,
     database: "postgres",
     role: "app",
     atMs: 1,
-  });
-  return applySql(queue, data, { index, term: 3, openEpoch: 2 });
+  } as const;
+  return apply(queue, command, { index, openEpoch: 2 });
 }
 
 function finished(
@@ -37,8 +54,8 @@ function finished(
     epoch,
     atMs: 2,
   } as const;
-  const data = encodeSqlCommand({ type: "finish", index, outcome, sql: "" });
-  return applySql(queue, data, { index: 99, term: 3, openEpoch });
+  const command = { type: "finish", index, outcome, sql: "" } as const;
+  return apply(queue, command, { index: 99, openEpoch });
 }
 
 Deno.test("operations are queued in the order of the log, under its index", () => {

@@ -1,6 +1,5 @@
 import * as v from "valibot";
-import { type NodeContext, proposeForCall, requireMember } from "../context.ts";
-import { readWithConsistency } from "../kv/routes.ts";
+import type { Ha } from "../ha/ha.ts";
 import {
   SQL_OPERATION_RESPONSE,
   SQL_SUBMITTED_RESPONSE,
@@ -19,12 +18,14 @@ import type {
   RouteResponse,
 } from "../platform/http/route.ts";
 import { EXTENSION_RESPONSE } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { CONTROL_DATABASE, installExtension } from "./extension.ts";
+import { SQL_QUEUE } from "./queue.ts";
 import {
-  encodeSubmission,
   findSqlOperation,
   operationToJson,
   submissionIndex,
+  submissionOf,
   waitForSqlOperation,
 } from "./submit.ts";
 
@@ -43,7 +44,7 @@ const EXTENSION_BODY = v.strictObject({
 });
 
 /** The routes of replicated SQL and of the extension. */
-export function sqlRoutes(context: NodeContext): Route[] {
+export function sqlRoutes(ha: Ha): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -52,7 +53,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
       summary: "Run statements once on the primary",
       body: jsonBody(SQL_BODY),
       answers: jsonAnswers(SQL_SUBMITTED_RESPONSE, [201]),
-      handle: ({ body }, call) => submit(context, body, call),
+      handle: ({ body }, call) => submit(ha.node, body, call),
     }),
     defineRoute({
       method: "GET",
@@ -63,7 +64,7 @@ export function sqlRoutes(context: NodeContext): Route[] {
         index: integerParameter("The Raft index of the statements", { min: 1 }),
       },
       answers: jsonAnswers(SQL_OPERATION_RESPONSE),
-      handle: ({ params }) => read(context, params.index),
+      handle: ({ params }) => read(ha.node, params.index),
     }),
     defineRoute({
       method: "POST",
@@ -72,30 +73,30 @@ export function sqlRoutes(context: NodeContext): Route[] {
       summary: "Install the extension",
       body: jsonBody(EXTENSION_BODY),
       answers: jsonAnswers(EXTENSION_RESPONSE),
-      handle: ({ body }) => installHere(context, body.database),
+      handle: ({ body }) => installHere(ha, body.database),
     }),
   ];
 }
 
 async function submit(
-  context: NodeContext,
+  node: LocalNode,
   body: v.InferOutput<typeof SQL_BODY>,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  requireMember(context);
-  const role = body.role ?? context.superuser;
-  const data = encodeSubmission({ ...body, role });
+  node.requireMember();
+  const role = body.role ?? node.config.postgresql.superuser;
+  const command = submissionOf({ ...body, role });
   const index = submissionIndex(
-    await proposeForCall(context, call, "sql", data),
+    await node.proposer.proposeOnce(SQL_QUEUE, command, call),
   );
   const operation = body.wait
     ? await waitForSqlOperation(
-      context,
+      node,
       index,
       RUN_WAIT_MS,
       call.request.signal,
     )
-    : findSqlOperation(context, index);
+    : findSqlOperation(node, index);
   if (operation) {
     return respondWith(SQL_SUBMITTED_RESPONSE, operationToJson(operation), 201);
   }
@@ -106,14 +107,10 @@ async function submit(
 }
 
 async function read(
-  context: NodeContext,
+  node: LocalNode,
   index: number,
 ): Promise<RouteResponse> {
-  const operation = await readWithConsistency(
-    context,
-    false,
-    () => findSqlOperation(context, index),
-  );
+  const operation = await node.read(() => findSqlOperation(node, index));
   if (operation) {
     return respondWith(SQL_OPERATION_RESPONSE, operationToJson(operation));
   }
@@ -124,10 +121,10 @@ async function read(
 }
 
 async function installHere(
-  context: NodeContext,
+  ha: Ha,
   database: string,
 ): Promise<RouteResponse> {
-  const instance = context.instance();
+  const instance = ha.local?.instance ?? null;
   if (!instance) {
     throw new Problem("conflict", "This node has no PostgreSQL");
   }

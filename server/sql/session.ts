@@ -79,7 +79,8 @@ export async function serveSession(
   if (client === null) return;
   const { node } = context;
   const { principal, call } = client;
-  const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.maxEntryBytes;
+  const maxBytes = CALL_OVERHEAD_BYTES +
+    CALL_RATIO * node.config.raft.maxEntrySizeBytes;
   const reader = createMessageReader(connection, maxBytes);
   const { signal } = reader;
   const query = { context, principal, traces: traces(), audit, from, signal };
@@ -181,11 +182,15 @@ async function runQuery(
   body: Uint8Array,
   startupCall: Promise<Outcome> | null,
 ): Promise<Outcome> {
-  const { activity } = query.context;
-  const startedAtMs = query.context.node.nowMs();
+  const { activity, clock } = query.context.node;
+  const startedAtMs = clock.nowMs();
   const { signal } = query;
-  const { nowMs } = query.context.node;
-  const end = createCallDeadline({ nowMs, endMs: Infinity, signal, id: null });
+  const end = createCallDeadline({
+    nowMs: () => clock.nowMs(),
+    endMs: Infinity,
+    signal,
+    id: null,
+  });
   let statement: BridgeStatement | null = null;
   try {
     statement = parseStatement(textOfQuery(body));
@@ -217,7 +222,7 @@ function auditStatement(
 ): void {
   const audited = auditRecordOf(statement, principal);
   if (!audited) return;
-  const tookMs = node.nowMs() - startedAtMs;
+  const tookMs = node.clock.nowMs() - startedAtMs;
   audit.record({ ...audited, from, outcome, tookMs });
 }
 
@@ -255,7 +260,7 @@ async function outcomeOf(
       return { kind, messages, json: null, encoding };
     }
     default: {
-      const startedAtMs = context.node.nowMs();
+      const startedAtMs = context.node.clock.nowMs();
       const caller = { principal, end };
       const { columns, rows } = await executeStatement(
         context,
@@ -266,7 +271,9 @@ async function outcomeOf(
         const name = statement.kind === "call"
           ? statement.operation
           : statement.name;
-        const ms = Number((context.node.nowMs() - startedAtMs).toFixed(3));
+        const ms = Number(
+          (context.node.clock.nowMs() - startedAtMs).toFixed(3),
+        );
         LOG.info("Answered a call", { operation: name, ms });
       }
       const messages = [

@@ -1,15 +1,14 @@
 import {
   RAFT_OPERATION_KINDS,
   type RaftOperationKind,
-  type RaftServer,
 } from "../../raft/mod.ts";
 import type { SQL_OPERATION_RESPONSE } from "../kv/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
-import type { NodeMachine } from "../platform/state/machine.ts";
-import { whenApplied } from "../platform/state/propose.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import {
-  encodeSqlCommand,
+  SQL_QUEUE,
+  type SqlCommand,
   type SqlOperation,
   type SqlResult,
 } from "./queue.ts";
@@ -18,12 +17,6 @@ import { redactSqlLiterals, whyNotReplicable } from "./statements.ts";
 /** The operation kinds allowed for replicated SQL. */
 const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
   .filter((kind) => kind !== "config_change" && kind !== "snapshot");
-
-/** Access to the replicated queue of operations. */
-interface OperationSource {
-  readonly machine: Pick<NodeMachine, "sql">;
-  readonly raft: Pick<RaftServer, "onChange">;
-}
 
 /** A request to run SQL in a database as a role. */
 interface SqlSubmission {
@@ -38,15 +31,15 @@ function isKind(kind: string): kind is RaftOperationKind {
 }
 
 /**
- * Validates a submission and encodes it for the Raft log.
+ * Validates a submission, and makes the command for it.
  *
  * @param submission The request.
  * @returns The command.
  * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
-export function encodeSubmission(
+export function submissionOf(
   { sql, kind, database, role }: SqlSubmission,
-): Uint8Array {
+): SqlCommand {
   if (!isKind(kind)) {
     throw new Problem(
       "bad_request",
@@ -59,17 +52,16 @@ export function encodeSubmission(
   const why = whyNotReplicable(sql);
   if (why !== null) throw new Problem("bad_request", why);
   const atMs = Date.now();
-  return encodeSqlCommand({ type: "submit", kind, sql, database, role, atMs });
+  return { type: "submit", kind, sql, database, role, atMs };
 }
 
 /**
- * Decodes the state machine's result of a submission.
+ * Returns the index of a submission that was queued.
  *
  * @returns The operation's index.
  * @throws {Problem} When it was refused.
  */
-export function submissionIndex(result: Uint8Array): number {
-  const answer: SqlResult = JSON.parse(new TextDecoder().decode(result));
+export function submissionIndex(answer: SqlResult): number {
   if (answer.kind === "queued") return answer.index;
   const why = answer.kind === "refused"
     ? answer.why
@@ -79,26 +71,26 @@ export function submissionIndex(result: Uint8Array): number {
 
 /** Finds an operation by index in the local state; null if it is unknown. */
 export function findSqlOperation(
-  { machine }: Pick<OperationSource, "machine">,
+  { machine }: LocalNode,
   index: number,
 ): SqlOperation | null {
-  return machine.sql().operations.find((one) => one.index === index) ?? null;
+  return machine.get(SQL_QUEUE).operations.find((one) => one.index === index) ??
+    null;
 }
 
 /** Waits until an operation has finished or the timeout expires. */
 export async function waitForSqlOperation(
-  context: OperationSource,
+  node: LocalNode,
   index: number,
   timeoutMs: number,
   signal: AbortSignal,
 ): Promise<SqlOperation | null> {
-  await whenApplied(
-    context,
-    () => (findSqlOperation(context, index)?.outcome ?? null) !== null,
+  await node.waitFor(
+    () => (findSqlOperation(node, index)?.outcome ?? null) !== null,
     timeoutMs,
     signal,
   );
-  return findSqlOperation(context, index);
+  return findSqlOperation(node, index);
 }
 
 /** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */

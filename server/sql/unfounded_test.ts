@@ -65,8 +65,8 @@ async function assertSaid(
   const perform = BRIDGE_OPERATIONS.get(operation);
   const values = args.map(({ type }) => valueOf(type));
   if (!(name in ANSWERS)) {
-    const said = await Promise.resolve().then(() =>
-      perform?.(contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
+    const said = await Promise.resolve().then(async () =>
+      perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
     ).catch((error) => toSqlError(error, false).sqlState);
     // Who asks whether it is a certain node is told first that it is not.
     const expected = name === "pgraft_init" && args.length > 0
@@ -75,7 +75,7 @@ async function assertSaid(
     return assertEquals(said, expected);
   }
   const said = await perform?.(
-    contextBeforeBootstrap(),
+    await contextBeforeBootstrap(),
     values,
     NO_CALL_DEADLINE,
   );

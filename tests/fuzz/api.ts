@@ -6,9 +6,6 @@ import {
   randomBelow,
   systemClock,
 } from "../../base/mod.ts";
-import { apiRoutes } from "../../server/all_routes.ts";
-import type { NodeContext } from "../../server/context.ts";
-import { createWatchHub } from "../../server/kv/watch.ts";
 import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
 import { HttpListener } from "../../server/platform/http/listener.ts";
 import {
@@ -163,7 +160,6 @@ interface Served {
 }
 
 function serve(
-  context: NodeContext,
   table: HttpRouteTable,
   bodies: Deadlines,
 ): Served {
@@ -185,7 +181,7 @@ function serve(
           ? `${error.cause ?? error.stack}`
           : String(error),
       ),
-    nowMs: context.nowMs,
+    nowMs: () => performance.now(),
   });
   const fromElsewhere: Served["handler"] = (request) =>
     handler(request, { kind: "tcp", host: ELSEWHERE });
@@ -275,12 +271,10 @@ async function askProperly(port: number): Promise<void> {
 export async function openApi(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
-  const { context } = node;
-  const hub = createWatchHub(context);
-  const routes = apiRoutes(context, () => "up 1\n", hub);
+  const { routes } = node;
   const bodies = createDeadlines(systemClock(), BODY_TIMEOUT_MS);
   stack.defer(() => bodies.stop());
-  const served = serve(context, createHttpRouteTable(routes), bodies);
+  const served = serve(createHttpRouteTable(routes), bodies);
   const front = await HttpListener.open({
     where: { host: HOST, port: 0 },
     handler: served.handler,
@@ -318,7 +312,9 @@ export async function openApi(): Promise<FuzzTarget> {
       await askProperly(port);
       await untilTarget(
         "nobody is left",
-        () => hub.size() === 0 && front.stats().connections === 0,
+        () =>
+          node.context.hub.list().length === 0 &&
+          front.stats().connections === 0,
       );
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),

@@ -1,17 +1,14 @@
 import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
-import { type Random, randomBelow, systemClock } from "../../base/mod.ts";
+import { type Random, randomBelow } from "../../base/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import { createAuditLog } from "../../server/platform/observe/audit.ts";
-import { createActivityRecorder } from "../../server/platform/observe/event_journal.ts";
 import { type BridgeUser, scramKeys } from "../../server/sql/authentication.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
 import {
   ClientProtocolError,
   createClientConnection,
 } from "../../server/sql/client_connection.ts";
-import type { BridgeContext } from "../../server/sql/context.ts";
-import { startHealthMonitor } from "../../server/sql/health.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
 import { freePort } from "../kits/base/ports.ts";
@@ -19,7 +16,7 @@ import {
   protocolMessage,
   startupPacket,
 } from "../kits/server/router/router_kit.ts";
-import { type MemoryNode, openMemoryNode } from "./memory_node.ts";
+import { openMemoryNode } from "./memory_node.ts";
 import {
   draw,
   fuzzBytes,
@@ -272,45 +269,6 @@ async function attend(
   must(failure === undefined, `A call failed as none may: ${failure}`);
 }
 
-function contextOf(
-  { context: node }: MemoryNode,
-): BridgeContext & { stop(): void } {
-  const traffic = {
-    messagesReceived: 0,
-    heartbeatsSent: 0,
-    electionsStarted: 0,
-    electionTerm: 0,
-  };
-  const health = startHealthMonitor({
-    node,
-    clock: systemClock(),
-    periodMs: () => 60_000,
-    onCheck: () => {},
-  });
-  return {
-    node,
-    activity: createActivityRecorder(() => traffic),
-    health,
-    pending: new Set(),
-    keys: { puts: 0, deletes: 0, gets: 0 },
-    failedAppends: { count: 0 },
-    connections: { now: 0, max: 512 },
-    traffic: () => traffic,
-    link: () => null,
-    watchers: () => [],
-    identityAt: () =>
-      Promise.reject(new Problem("no_quorum", "Nobody is there")),
-    stopNode: () => {},
-    recentLogs: () => [],
-    setDebug: () => {},
-    metricSamples: () => Promise.resolve([{ name: "up", pairs: [], value: 1 }]),
-    hasAdminToken: true,
-    settings: () => [],
-    forwardsWrites: () => true,
-    stop: () => health.stop(),
-  };
-}
-
 /** Logs in over TCP and runs a valid query. */
 async function askProperly(port: number, prove: Prover): Promise<void> {
   using conn = await Deno.connect({ hostname: "127.0.0.1", port });
@@ -336,8 +294,7 @@ async function askProperly(port: number, prove: Prover): Promise<void> {
 export async function openBridge(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
-  const context = contextOf(node);
-  stack.defer(() => context.stop());
+  const { context } = node;
   const keys = scramKeys(PASSWORD);
   const prove = createProver(keys);
   const users = new Map<string, BridgeUser>([
@@ -387,7 +344,10 @@ export async function openBridge(): Promise<FuzzTarget> {
     state: node.state,
     examine: async () => {
       await askProperly(port, prove);
-      await untilTarget("nobody is left", () => context.connections.now === 0);
+      await untilTarget(
+        "nobody is left",
+        () => context.counts.connections === 0,
+      );
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

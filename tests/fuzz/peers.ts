@@ -1,4 +1,5 @@
 import {
+  encodeJson,
   formatHostPort,
   present,
   type Random,
@@ -34,10 +35,9 @@ import {
   signedRequestOf,
   STREAM_PATH,
 } from "../../raft/transport/mod.ts";
-import { createCallHandler } from "../../server/members/peer_calls.ts";
 import type { HttpListenerStats } from "../../server/platform/http/connection_table.ts";
+import type { LocalNode } from "../../server/platform/local_node.ts";
 import { createPeerDialer } from "../../server/platform/peers/dialer.ts";
-import { createMembership } from "../../server/platform/peers/relay.ts";
 import { sampleMessage } from "../kits/raft/http/sample_messages_kit.ts";
 import {
   fuzzInputOf,
@@ -179,7 +179,7 @@ function body(random: Random, target: string): Bytes {
   ]);
   return jsonOf(
     random,
-    mutateValue(random, { order, mayForward: oneIn(random, 2) }),
+    mutateValue(random, { request: order, mayForward: oneIn(random, 2) }),
   );
 }
 
@@ -187,7 +187,7 @@ const TARGETS = [
   MESSAGE_PATH,
   `${STREAM_PATH}main`,
   `${STREAM_PATH}bulk`,
-  `${CALL_PATH}order`,
+  `${CALL_PATH}membership`,
   `${CALL_PATH}founding`,
   `${CALL_PATH}sync_waiters`,
   `${DOWNLOAD_PATH}backup`,
@@ -231,28 +231,12 @@ interface Peer {
   readonly connections: () => number;
 }
 
-async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
+async function startPeer(nodeId: number, { peers }: LocalNode): Promise<Peer> {
   const seen = { messages: 0, calls: 0, feeds: 0 };
   const heard = { friend: 0 };
   const front: { stats: () => HttpListenerStats | null } = {
     stats: () => null,
   };
-  const answer = createCallHandler({
-    id: 1,
-    http: () => transport,
-    founding: () => ({}) as never,
-    membership: createMembership({
-      id: 1,
-      pairs: () => [],
-      commitIndex: () => 0,
-      onUnknownPeer: () => {},
-    }),
-    memberTable: () => new Map(),
-    renewKey: () => Promise.resolve(),
-    raft: () => raft,
-    answers: () => null,
-    syncWaiters: () => Promise.resolve(new Set<number>()),
-  });
   const transport = createHttpTransport({
     nodeId,
     incarnation: nodeId,
@@ -266,9 +250,9 @@ async function startPeer(nodeId: number, raft: RaftServer): Promise<Peer> {
       onTlsFailure: () => {},
       onListening: (stats) => front.stats = stats,
     }),
-    onCall: (name, body, caller) => {
+    onCall: async (name, body, caller) => {
       seen.calls += 1;
-      return answer(name, body, caller);
+      return encodeJson(await peers.serveCall(name, body, caller));
     },
     onDownload: () => {
       seen.feeds += 1;
@@ -417,10 +401,12 @@ function head(random: Random): Bytes {
 export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
-  const raft = steady(node.context.raft);
-  const victim = await startPeer(1, raft);
+  const local = Object.assign(node.context.node, {
+    raft: steady(node.context.node.raft),
+  });
+  const victim = await startPeer(1, local);
   stack.defer(() => victim.transport.stop());
-  const friend = await startPeer(2, raft);
+  const friend = await startPeer(2, local);
   stack.defer(() => friend.transport.stop());
   const addressOf = ({ transport }: Peer): string => {
     return formatHostPort(present(transport.address(), "an address"));

@@ -10,7 +10,7 @@ import {
 } from "../../../pg/instance/mod.ts";
 import { instanceOptions, reportAdoption } from "../../ha/local_postgres.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
-import { queryLocalCluster } from "../../members/local_node.ts";
+import { queryLocalCluster } from "../../members/local_commands.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { markDirectory } from "../../platform/os/data_directory.ts";
 import {

@@ -2,9 +2,9 @@ import { basename } from "node:path";
 import * as v from "valibot";
 import { messageOf, pollUntil, systemClock } from "../../../base/mod.ts";
 import { runCommand } from "../../../pg/instance/mod.ts";
+import { nodeAccount } from "../../members/drop_root.ts";
 import type { ValidConfig } from "../../members/host_checks.ts";
 import type { LoadConfigResult } from "../../platform/config/load.ts";
-import { nodeAccount } from "../../platform/os/process_control.ts";
 import { becomeUser } from "../../platform/os/user.ts";
 
 /** The limit for one program or one wait on a member. A checkpoint takes longest. */

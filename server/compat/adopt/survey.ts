@@ -12,8 +12,11 @@ import {
   dataDirParentProblem,
   findBinaries,
 } from "../../../pg/instance/mod.ts";
-import { refuseSyncRace } from "../../ha/ha.ts";
-import { validatePostgresSettings } from "../../ha/local_postgres.ts";
+import {
+  refuseSyncRace,
+  validatePostgresSettings,
+} from "../../ha/local_postgres.ts";
+import { nodeAccount } from "../../members/drop_root.ts";
 import { checkPortsAvailable } from "../../members/host_checks.ts";
 import { INIT_FILES, prepareDataDirectory } from "../../members/init.ts";
 import { withoutUnmadeTls } from "../../members/secret.ts";
@@ -24,7 +27,6 @@ import {
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { loadSettingTexts } from "../../platform/config/report.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";
-import { nodeAccount } from "../../platform/os/process_control.ts";
 import {
   createConfigFiles,
   makeConfigDirectory,

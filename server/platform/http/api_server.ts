@@ -11,17 +11,15 @@ import {
   systemClock,
   withTimeout,
 } from "../../../base/mod.ts";
-import { apiRoutes } from "../../all_routes.ts";
-import type { NodeContext } from "../../context.ts";
-import type { WatchHub } from "../../kv/watch.ts";
-import type { Node } from "../../node.ts";
-import { isMemberOrigin, memberOrigins } from "../../page/routes.ts";
 import type { NodeConfig } from "../config/node_config.ts";
-import type { AuditLog } from "../observe/audit.ts";
+import type { LocalNode } from "../local_node.ts";
 import { logger } from "../observe/logger.ts";
+import { MEMBER_TABLE } from "../state/parts.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { accessRules, logTlsFailures } from "./credentials.ts";
 import { HttpListener } from "./listener.ts";
+import { isMemberOrigin } from "./origins.ts";
+import { Problem } from "./problem.ts";
 import {
   allowMemberOrigins,
   BODY_TIMEOUT_MS,
@@ -33,6 +31,7 @@ import {
   type Route,
   type RouteRequest,
 } from "./route.ts";
+import { TOKENS } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
@@ -58,37 +57,27 @@ export interface ApiServer {
   stop(): Promise<void>;
 }
 
-/** The dependencies of the API besides the node. */
-interface ApiServerOptions {
-  readonly audit: AuditLog;
-  /** Serves key watches. */
-  readonly hub: WatchHub;
-  /** Renders the body of `/metrics`. */
-  readonly renderMetrics: () => Promise<string>;
-}
-
 /** Creates the request handler for both the TCP port and the Unix socket. */
 function createApiHandler(
-  node: Node,
-  context: NodeContext,
-  { audit, hub, renderMetrics }: ApiServerOptions,
+  node: LocalNode,
+  routes: readonly Route[],
   load: InFlightRequests,
   bodies: Deadlines,
 ): RequestHandler {
-  const { config, metrics, credentials } = node;
-  const table = createHttpRouteTable(apiRoutes(context, renderMetrics, hub));
+  const { config, metrics, credentials, audit } = node;
+  const table = createHttpRouteTable(routes);
   const recorders = new Map(
     table.routes.map((route) => [route, metrics.http.route(route.path)]),
   );
   const other = metrics.http.route("other");
   return createRequestHandler({
     table,
-    rules: accessRules(config, credentials.tokens, () => node.machine.tokens()),
+    rules: accessRules(config, credentials.tokens, () => node.state(TOKENS)),
     maxBodyBytes: BODY_OVERHEAD_BYTES +
       config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     bodies,
     maxRequests: MAX_REQUESTS,
-    apiOf: (id) => node.machine.members().get(id)?.api ?? "",
+    apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     isStopping: () => load.isStopping,
     begin: (route) => {
       load.active += 1;
@@ -108,15 +97,14 @@ function createApiHandler(
         requestId,
         reason: messageOf(error),
       }),
-    nowMs: context.nowMs,
+    nowMs: () => node.clock.nowMs(),
   });
 }
 
 /** Serves a node's API. */
 export async function serveApi(
-  node: Node,
-  context: NodeContext,
-  parts: ApiServerOptions,
+  node: LocalNode,
+  routes: readonly Route[],
 ): Promise<ApiServer> {
   const { config, credentials } = node;
   const { listen: { host, port }, trustLoopback } = config.api;
@@ -132,10 +120,10 @@ export async function serveApi(
   };
   const clock = systemClock();
   const bodies = createDeadlines(clock, BODY_TIMEOUT_MS);
-  const handler = createApiHandler(node, context, parts, load, bodies);
+  const handler = createApiHandler(node, routes, load, bodies);
   const forBrowsers = allowMemberOrigins(
     handler,
-    (origin) => isMemberOrigin(origin, memberOrigins(context)),
+    (origin) => isMemberOrigin(origin, node.memberOrigins()),
   );
   const source = credentials.certificates.api;
   const server = await HttpListener.open({
@@ -155,7 +143,7 @@ export async function serveApi(
         onFailure: logTlsFailures("the API", clock),
       },
   });
-  node.connections.api = () => server.stats();
+  node.apiStats = () => server.stats();
   const socket = await openSocket(
     config,
     server,
@@ -383,4 +371,22 @@ async function checkDirectoryAccess(
   throw new Error(
     `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,
   );
+}
+
+/** Makes a route refuse a request that names another cluster in `X-Pgraft-Cluster`. */
+export function withClusterCheck(node: LocalNode, route: Route): Route {
+  if (!route.path.startsWith("/v1/")) return route;
+  return {
+    ...route,
+    handle: (call) => {
+      const meant = call.request.headers.get("x-pgraft-cluster");
+      if (meant === null || meant === encodeURIComponent(node.clusterName)) {
+        return route.handle(call);
+      }
+      throw new Problem(
+        "conflict",
+        "This node belongs to another cluster than the one that was named; nothing was done. Check the address",
+      );
+    },
+  };
 }

@@ -1,6 +1,6 @@
 import type { Buffer } from "node:buffer";
 import { createHash, timingSafeEqual, X509Certificate } from "node:crypto";
-import { type Clock, formatHostPort } from "../../../base/mod.ts";
+import { type Clock, formatHostPort, systemClock } from "../../../base/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import { readSecretFile } from "../config/secret_file.ts";
 import { logger } from "../observe/logger.ts";
@@ -353,4 +353,36 @@ function identify(
 
 function digest(token: string): Buffer {
   return createHash("sha256").update(token).digest();
+}
+
+/** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
+export interface Credentials {
+  readonly certificates: Certificates;
+  readonly tokens: FileTokenStore;
+}
+
+/**
+ * Loads a node's certificates and tokens, before anything starts.
+ *
+ * @param config The node's configuration.
+ * @throws {Error} If a certificate or token is unusable.
+ */
+export async function openCredentials(
+  config: NodeConfig,
+): Promise<Credentials> {
+  const certificates = await openCertificates(config, systemClock());
+  try {
+    return { certificates, tokens: await openTokens(config, systemClock()) };
+  } catch (error) {
+    await closeCertificates(certificates);
+    throw error;
+  }
+}
+
+/** Stops watching the certificate and token files. */
+export async function closeCredentials(
+  { certificates, tokens }: Credentials,
+): Promise<void> {
+  await closeCertificates(certificates);
+  await tokens.stop();
 }

@@ -7,15 +7,11 @@ import {
 } from "../../../tests/kits/server/api/api_kit.ts";
 import { FOREIGN_ROUTE_SAMPLES } from "../../../tests/kits/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
-import { apiRoutes } from "../../all_routes.ts";
-import type { NodeContext } from "../../context.ts";
-import { createWatchHub } from "../../kv/watch.ts";
+import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { jsonSchemaOf } from "./define_route.ts";
 import { isMutatingRoute, type JsonSchema } from "./route.ts";
 
-/** The table of a node that nobody calls: routes are made without a look at their node. */
-const CONTEXT = { version: "1.2.3" } as NodeContext;
-const ROUTES = apiRoutes(CONTEXT, () => "", createWatchHub(CONTEXT));
+const { routes: ROUTES } = await idleNode();
 
 interface Sample {
   /** @default {the route's path} */

@@ -18,6 +18,7 @@ export const JOURNAL_EVENT = v.object({
 
 /** The field that the events `lost`, `compacted` and `end` have in common. */
 export const NOTICE_EVENT = v.object({ detail: v.string() });
+export const OF_MEMBER = { member_id: UINT, member: v.string() };
 
 type DeepReadonly<T> = { readonly [K in keyof T]: DeepReadonly<T[K]> };
 
@@ -215,3 +216,54 @@ export const NOW_EVENT = v.object({
   paused: v.boolean(),
   mode: v.string(),
 });
+
+export const CHANGE_RESPONSE = responseSchema("The state of the change", {
+  id: v.string(),
+  state: v.picklist([
+    "unknown",
+    "committed",
+    "begun",
+    "refused",
+    "cancelled",
+    "over",
+  ]),
+  why: described(v.optional(v.string()), "The reason for a refusal"),
+});
+
+const TOKEN = v.object({
+  name: v.string(),
+  right: v.picklist(["read", "operate", "administer", "keys", "route"]),
+  prefix: described(
+    v.string(),
+    "With the right keys, what every key must begin with",
+  ),
+  created_at_ms: v.number(),
+  expires_at_ms: described(
+    v.nullable(v.number()),
+    "Null if the token never expires",
+  ),
+});
+/** A named token, without its secret. */
+export type TokenJson = JsonOf<typeof TOKEN>;
+
+export const TOKEN_CREATED_RESPONSE = responseSchema(
+  "The token, which is shown only once",
+  { ...TOKEN.entries, token: v.string() },
+);
+
+export const TOKENS_RESPONSE = responseSchema(
+  "All tokens, including expired ones, without their secrets",
+  { tokens: v.array(TOKEN) },
+);
+
+export const TOKEN_REVOKED_RESPONSE = responseSchema("The token is revoked", {
+  name: v.string(),
+  revoked: v.boolean(),
+});
+
+export const MISSING = described(
+  v.array(v.object({ ...OF_MEMBER, why: v.string() })),
+  "The members that could not be asked",
+);
+/** The members that could not be asked. */
+export type MissingMembersJson = JsonOf<typeof MISSING>;

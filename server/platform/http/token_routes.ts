@@ -1,25 +1,6 @@
 import { createHash, randomBytes } from "node:crypto";
 import * as v from "valibot";
-import {
-  type NodeContext,
-  proposeForCall,
-  proposePart,
-  requireMember,
-} from "../../context.ts";
-import {
-  CHANGE_RESPONSE,
-  TOKEN_CREATED_RESPONSE,
-  TOKEN_REVOKED_RESPONSE,
-  type TokenJson,
-  TOKENS_RESPONSE,
-} from "../../ha/schemas.ts";
-import { readWithConsistency } from "../../kv/routes.ts";
-import {
-  cancelChange,
-  createPartProposer,
-  type ProposePart,
-  proposeStep,
-} from "../state/propose.ts";
+import type { LocalNode } from "../local_node.ts";
 import {
   defineRoute,
   jsonAnswers,
@@ -35,11 +16,13 @@ import {
 } from "./problem.ts";
 import type { Route, RouteCall, RouteResponse } from "./route.ts";
 import {
-  encodeTokenCommand,
-  isTokenName,
-  type NamedToken,
-  type TokenResult,
-} from "./tokens.ts";
+  CHANGE_RESPONSE,
+  TOKEN_CREATED_RESPONSE,
+  TOKEN_REVOKED_RESPONSE,
+  type TokenJson,
+  TOKENS_RESPONSE,
+} from "./schemas.ts";
+import { isTokenName, type NamedToken, TOKENS } from "./tokens.ts";
 
 const TOKEN_BYTES = 32;
 const MAX_PREFIX_CHARS = 500;
@@ -59,8 +42,9 @@ const CREATE_BODY = v.strictObject({
 });
 
 /** The routes for named tokens, which are valid on every node. */
-export function tokenRoutes(context: NodeContext): Route[] {
+export function tokenRoutes(node: LocalNode): Route[] {
   return [
+    ...changeRoutes(node),
     defineRoute({
       method: "POST",
       path: "/v1/tokens",
@@ -68,7 +52,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       summary: "Create an API token",
       body: jsonBody(CREATE_BODY),
       answers: jsonAnswers(TOKEN_CREATED_RESPONSE, [201]),
-      handle: ({ body }, { end }) => create(context, body, end),
+      handle: ({ body }, { end }) => create(node, body, end),
     }),
     defineRoute({
       method: "GET",
@@ -76,7 +60,7 @@ export function tokenRoutes(context: NodeContext): Route[] {
       access: "administer",
       summary: "List the tokens and their rights",
       answers: jsonAnswers(TOKENS_RESPONSE),
-      handle: () => list(context),
+      handle: () => list(node),
     }),
     defineRoute({
       method: "DELETE",
@@ -85,13 +69,13 @@ export function tokenRoutes(context: NodeContext): Route[] {
       summary: "Revoke a token",
       params: { name: stringParameter("The token's name") },
       answers: jsonAnswers(TOKEN_REVOKED_RESPONSE),
-      handle: ({ params }, call) => revoke(context, params.name, call),
+      handle: ({ params }, call) => revoke(node, params.name, call),
     }),
   ];
 }
 
 async function create(
-  context: NodeContext,
+  node: LocalNode,
   { name, right, prefix = "", expires_in_ms: lifeMs }: v.InferOutput<
     typeof CREATE_BODY
   >,
@@ -119,12 +103,10 @@ async function create(
     createdAtMs,
     expiresAtMs: lifeMs === undefined ? null : createdAtMs + lifeMs,
   };
-  const data = encodeTokenCommand({ type: "create", token });
-  const commit: ProposePart = (operation, options) =>
-    proposePart(context, operation, options);
-  const result = resultOf(
-    await proposeStep(commit, { part: "tokens", data }, end),
-  );
+  const result = await node.proposer.proposeStep(TOKENS, {
+    type: "create",
+    token,
+  }, end);
   if (result.kind === "refused") throw new Problem("conflict", result.why);
   return respondWith(TOKEN_CREATED_RESPONSE, {
     ...tokenToJson(token),
@@ -132,32 +114,26 @@ async function create(
   }, 201);
 }
 
-async function list(context: NodeContext): Promise<RouteResponse> {
-  const table = await readWithConsistency(
-    context,
-    false,
-    () => context.machine.tokens(),
-  );
+async function list(node: LocalNode): Promise<RouteResponse> {
+  const table = await node.read(() => node.state(TOKENS));
   return respondWith(TOKENS_RESPONSE, {
     tokens: [...table.values()].map(tokenToJson),
   });
 }
 
 async function revoke(
-  context: NodeContext,
+  node: LocalNode,
   name: string,
   call: RouteCall,
 ): Promise<RouteResponse> {
-  const data = encodeTokenCommand({ type: "revoke", name });
-  const result = resultOf(await proposeForCall(context, call, "tokens", data));
+  const result = await node.proposer.proposeOnce(TOKENS, {
+    type: "revoke",
+    name,
+  }, call);
   if (result.kind === "done") {
     return respondWith(TOKEN_REVOKED_RESPONSE, { name, revoked: true });
   }
   throw new Problem("not_found", `There is no token "${name}"`);
-}
-
-function resultOf(bytes: Uint8Array): TokenResult {
-  return JSON.parse(new TextDecoder().decode(bytes));
 }
 
 function tokenToJson(
@@ -173,7 +149,7 @@ function tokenToJson(
 }
 
 /** The routes to query or cancel a change whose response the client never received. */
-export function changeRoutes(context: NodeContext): Route[] {
+function changeRoutes(node: LocalNode): Route[] {
   return [
     defineRoute({
       method: "GET",
@@ -182,7 +158,7 @@ export function changeRoutes(context: NodeContext): Route[] {
       summary: "The outcome of a change",
       params: ID,
       answers: jsonAnswers(CHANGE_RESPONSE),
-      handle: ({ params }) => getChangeState(context, params.id),
+      handle: ({ params }) => getChangeState(node, params.id),
     }),
     defineRoute({
       method: "DELETE",
@@ -191,30 +167,28 @@ export function changeRoutes(context: NodeContext): Route[] {
       summary: "Cancel a change that is not committed yet",
       params: ID,
       answers: jsonAnswers(CHANGE_RESPONSE),
-      handle: ({ params }, { end }) => cancel(context, params.id, end),
+      handle: ({ params }, { end }) => cancel(node, params.id, end),
     }),
   ];
 }
 
 async function getChangeState(
-  context: NodeContext,
+  node: LocalNode,
   id: string,
 ): Promise<RouteResponse> {
-  const { machine } = context;
-  const { kind, ...more } = await readWithConsistency(
-    context,
-    false,
-    () => machine.change(shortDigestOf(id)),
+  const { machine } = node;
+  const { kind, ...more } = await node.read(() =>
+    machine.change(shortDigestOf(id))
   );
   return respondWith(CHANGE_RESPONSE, { id, state: kind, ...more });
 }
 
 async function cancel(
-  context: NodeContext,
+  node: LocalNode,
   id: string,
   end: CallDeadline,
 ): Promise<RouteResponse> {
-  requireMember(context);
-  await cancelChange(createPartProposer(context.raft), shortDigestOf(id), end);
-  return await getChangeState(context, id);
+  node.requireMember();
+  await node.internal.cancel(shortDigestOf(id), end);
+  return await getChangeState(node, id);
 }

@@ -1,3 +1,4 @@
+import { MAP_CODEC, valuePart } from "../state/machine.ts";
 import type { Right } from "./problem.ts";
 
 /** A token for the API over TCP, valid on every node. */
@@ -65,31 +66,26 @@ function hasExpired({ expiresAtMs }: NamedToken, nowMs: number): boolean {
   return expiresAtMs !== null && expiresAtMs <= nowMs;
 }
 
-/** Encodes a command. */
-export function encodeTokenCommand(command: TokenCommand): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(command));
-}
-
-/** Applies a command. Returns the new table and the result. */
-export function applyTokens(
-  table: TokenTable,
-  data: Uint8Array,
-): { readonly table: TokenTable; readonly result: TokenResult } {
-  const command: TokenCommand = JSON.parse(new TextDecoder().decode(data));
-  return command.type === "create"
-    ? create(table, command.token)
-    : revoke(table, command.name);
-}
+export const TOKENS = valuePart<TokenTable, TokenCommand, TokenResult>({
+  id: 7,
+  name: "tokens",
+  empty: NO_TOKENS,
+  codec: MAP_CODEC,
+  apply: (table, command) =>
+    command.type === "create"
+      ? create(table, command.token)
+      : revoke(table, command.name),
+});
 
 function create(
   table: TokenTable,
   token: NamedToken,
-): { readonly table: TokenTable; readonly result: TokenResult } {
+): { readonly state: TokenTable; readonly result: TokenResult } {
   const { name, hash, createdAtMs } = token;
   const tokens = [...table.values()];
   if (tokens.some((one) => one.name === name)) {
     const why = `There is a token "${name}" already; revoke it first`;
-    return { table, result: { kind: "refused", why } };
+    return { state: table, result: { kind: "refused", why } };
   }
   const after = new Map(table);
   if (table.size >= MAX_TOKENS) {
@@ -97,20 +93,20 @@ function create(
     if (!expired) {
       const why =
         `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
-      return { table, result: { kind: "refused", why } };
+      return { state: table, result: { kind: "refused", why } };
     }
     after.delete(expired.hash);
   }
   after.set(hash, token);
-  return { table: after, result: { kind: "done" } };
+  return { state: after, result: { kind: "done" } };
 }
 
 function revoke(
   table: TokenTable,
   name: string,
-): { readonly table: TokenTable; readonly result: TokenResult } {
+): { readonly state: TokenTable; readonly result: TokenResult } {
   const left = [...table].filter(([, token]) => token.name !== name);
   return left.length === table.size
-    ? { table, result: { kind: "unknown" } }
-    : { table: new Map(left), result: { kind: "done" } };
+    ? { state: table, result: { kind: "unknown" } }
+    : { state: new Map(left), result: { kind: "done" } };
 }

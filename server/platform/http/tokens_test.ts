@@ -1,7 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { NodeMachine } from "../state/machine.ts";
 import {
-  applyTokens,
-  encodeTokenCommand,
   findToken,
   isTokenName,
   MAX_TOKENS,
@@ -9,6 +8,7 @@ import {
   NO_TOKENS,
   type TokenCommand,
   type TokenResult,
+  TOKENS,
   type TokenTable,
 } from "./tokens.ts";
 
@@ -34,8 +34,12 @@ function run(
 ): { readonly table: TokenTable; readonly results: readonly TokenResult[] } {
   const results: TokenResult[] = [];
   for (const command of commands) {
-    const applied = applyTokens(table, encodeTokenCommand(command));
-    table = applied.table;
+    const applied = TOKENS.apply(table, command, {
+      index: 1,
+      term: 1,
+      machine: new NodeMachine([]),
+    });
+    table = applied.state;
     results.push(applied.result);
   }
   return { table, results };

@@ -74,7 +74,7 @@ export interface AuditEntry
 }
 
 /** An audit log that remembers its last calls. */
-interface AuditTrail extends AuditLog {
+export interface AuditTrail extends AuditLog {
   /** The logged calls that were no writes of keys or entries, oldest first. */
   recent(): readonly AuditEntry[];
   /** The same without dry runs, plain reads, and calls that had no token. */

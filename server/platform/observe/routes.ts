@@ -1,37 +1,17 @@
-import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import * as v from "valibot";
-import { currentPrimary, newestGrant } from "../../../pg/cluster/mod.ts";
-import type { NodeContext, ReloadOutcome } from "../../context.ts";
-import type { ObservedState } from "../../health/events.ts";
 import {
-  booleanParameter,
   defineRoute,
   EMPTY_BODY,
   jsonAnswers,
   jsonBody,
-  optionalIntegerParameter,
   respondWith,
-  stringParameter,
 } from "../http/define_route.ts";
 import { Problem } from "../http/problem.ts";
 import type { Route, RouteCall, RouteResponse } from "../http/route.ts";
-import {
-  type JsonOf,
-  LOG_LEVEL_RESPONSE,
-  METRICS_RESET_RESPONSE,
-  type NOW_EVENT,
-} from "../http/schemas.ts";
-import {
-  createEventSubscribers,
-  type EventSubscribers,
-} from "../http/streams.ts";
-import {
-  EVENT_KINDS,
-  type EventJournal,
-  MAX_EVENTS,
-  type NodeEvent,
-} from "./event_journal.ts";
+import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../http/schemas.ts";
+import type { LocalNode, ReloadOutcome } from "../local_node.ts";
 import type { LogLevel } from "./logger.ts";
+import { METRICS_CONTENT_TYPE } from "./metrics.ts";
 
 const LEVELS = [
   "debug",
@@ -49,27 +29,40 @@ const CACHE_MS = 1000;
 const MAX_RESPONSES = 50;
 /** After this many responses in all, each address gets one. */
 const BUSY_RESPONSES = 200;
-/** The maximum number of concurrent event subscribers; more are refused as busy. */
-const MAX_EVENT_SUBSCRIBERS = 200;
-/** The delay before a client reconnects. */
-const RETRY_MS = 1000;
 
-/** What these routes need of their node. */
-type ProcessRouteContext = Pick<
-  NodeContext,
-  "journal" | "logLevel" | "resetMetrics"
->;
-
-/** The routes that control a node's process: log level and metrics reset. */
-export function processRoutes(context: ProcessRouteContext): Route[] {
+/** The routes of a node's metrics and log level. */
+export function processRoutes(
+  node: LocalNode,
+  renderMetrics: () => Promise<string>,
+): Route[] {
+  const page = createMetricsPage(renderMetrics, () => node.clock.nowMs());
   return [
+    ...["/metrics", "/prometheus"].map((path): Route => ({
+      method: "GET",
+      path,
+      access: node.config.api.metricsNeedToken ? "read" : "open",
+      summary: "Metrics for Prometheus",
+      answers: {
+        200: {
+          summary: "Metrics in Prometheus's text format",
+          contentType: METRICS_CONTENT_TYPE,
+          schema: null,
+        },
+      },
+      handle: async (call) => ({
+        status: 200,
+        contentType: METRICS_CONTENT_TYPE,
+        text: await page.read(call),
+      }),
+    })),
+
     defineRoute({
       method: "GET",
       path: "/v1/log-level",
       access: "read",
       summary: "This node's log level",
       answers: jsonAnswers(LOG_LEVEL_RESPONSE),
-      handle: () => levelResponse(context),
+      handle: () => levelResponse(node),
     }),
     defineRoute({
       method: "PUT",
@@ -79,7 +72,7 @@ export function processRoutes(context: ProcessRouteContext): Route[] {
         "Log at another level until this node's process ends; null goes back to what is configured",
       body: LEVEL_BODY,
       answers: jsonAnswers(LOG_LEVEL_RESPONSE),
-      handle: ({ body }) => setLevel(context, body.level),
+      handle: ({ body }) => setLevel(node, body.level),
     }),
     defineRoute({
       method: "POST",
@@ -88,12 +81,12 @@ export function processRoutes(context: ProcessRouteContext): Route[] {
       summary: "Reset this node's counters and histograms",
       body: EMPTY_BODY,
       answers: jsonAnswers(METRICS_RESET_RESPONSE),
-      handle: () => reset(context),
+      handle: () => reset(node, page),
     }),
   ];
 }
 
-function levelResponse({ logLevel }: ProcessRouteContext): RouteResponse {
+function levelResponse({ logLevel }: LocalNode): RouteResponse {
   return respondWith(LOG_LEVEL_RESPONSE, {
     level: logLevel.current(),
     configured: logLevel.configured(),
@@ -101,10 +94,10 @@ function levelResponse({ logLevel }: ProcessRouteContext): RouteResponse {
 }
 
 function setLevel(
-  context: ProcessRouteContext,
+  node: LocalNode,
   level: LogLevel | null,
 ): RouteResponse {
-  const { logLevel, journal } = context;
+  const { logLevel, journal } = node;
   const before = logLevel.current();
   logLevel.override(level);
   const now = logLevel.current();
@@ -112,11 +105,16 @@ function setLevel(
     const text = `This node logs at level ${now}`;
     journal.record({ kind: "log_level", text, fields: { level: now } });
   }
-  return levelResponse(context);
+  return levelResponse(node);
 }
 
-function reset({ resetMetrics, journal }: ProcessRouteContext): RouteResponse {
-  resetMetrics();
+function reset(
+  { activity, metrics, journal }: LocalNode,
+  page: MetricsPage,
+): RouteResponse {
+  activity.reset();
+  metrics.registry.reset();
+  page.invalidate();
   journal.record({
     kind: "metrics_reset",
     text: "This node's metrics were reset",
@@ -127,9 +125,9 @@ function reset({ resetMetrics, journal }: ProcessRouteContext): RouteResponse {
 
 /** Reads the node's file again. The reason for a failure may quote the file, so only the log has it. */
 export async function reloadConfigFile(
-  context: NodeContext,
+  node: LocalNode,
 ): Promise<Extract<ReloadOutcome, { kind: "read" }>> {
-  const outcome = await context.reloadConfig();
+  const outcome = await node.host.reloadConfig();
   if (outcome.kind === "read") return outcome;
   throw new Problem(
     "conflict",
@@ -191,176 +189,5 @@ export function createMetricsPage(
       );
     },
     invalidate: () => void (page = null),
-  };
-}
-
-/** What the route needs of its node. */
-type EventContext = Pick<
-  NodeContext,
-  "id" | "journal" | "picture" | "stopSignal"
->;
-
-/** The route that streams a node's events. */
-export function eventRoutes(context: EventContext): Route[] {
-  const subscribers = createEventSubscribers(MAX_EVENT_SUBSCRIBERS);
-  return [defineRoute({
-    method: "GET",
-    path: "/v1/events",
-    access: "read",
-    summary: "Follow what happens on this node and in its cluster",
-    query: {
-      last: optionalIntegerParameter(
-        0,
-        "How many past events are sent first. The Last-Event-ID header takes precedence",
-        { max: MAX_EVENTS },
-      ),
-      kinds: stringParameter(
-        "The kinds of events to send, separated by commas; all when empty",
-      ),
-      once: booleanParameter("End the stream after the past events"),
-    },
-    answers: {
-      200: {
-        summary: `Events: now, lost, end, ${EVENT_KINDS.join(", ")}`,
-        contentType: "text/event-stream",
-        schema: null,
-      },
-    },
-    handle: ({ query }, call) => follow(context, subscribers, query, call),
-  })];
-}
-
-function follow(
-  { id, journal, picture, stopSignal }: EventContext,
-  subscribers: EventSubscribers,
-  { last, kinds, once }: {
-    readonly last: number;
-    readonly kinds: string;
-    readonly once: boolean;
-  },
-  { request }: RouteCall,
-): RouteResponse {
-  const wanted = kindsOf(kinds);
-  const known = request.headers.get("last-event-id");
-  const cursor = known === null
-    ? { after: Math.max(journal.oldest() - 1, journal.last() - last) }
-    : cursorOf(journal, known);
-  const stream = subscribers.follow<ServerSentEventMessage>({
-    journal,
-    ...cursor,
-    once,
-    signal: request.signal,
-    stopSignal,
-    format: {
-      started: (after) => ({
-        event: "now",
-        id: idOf(journal, after),
-        retry: RETRY_MS,
-        data: JSON.stringify({ node: id, ...observedStateToJson(picture()) }),
-      }),
-      event: (event) =>
-        wanted && !wanted.has(event.kind) ? null : eventOf(id, journal, event),
-      lost: (count, after) => ({
-        event: "lost",
-        id: idOf(journal, after),
-        data: JSON.stringify({
-          node: id,
-          lost: count,
-          detail: lostText(count),
-        }),
-      }),
-      alive: () => ({ comment: "nothing new" }),
-      stopping: () => ({
-        event: "end",
-        data: JSON.stringify({
-          code: "stopping",
-          detail: "The node is stopping; follow another one",
-        }),
-      }),
-    },
-  });
-  return {
-    status: 200,
-    contentType: "text/event-stream",
-    text: "",
-    stream: stream.pipeThrough(new ServerSentEventStream()),
-  };
-}
-
-function kindsOf(text: string): ReadonlySet<string> | null {
-  if (text === "") return null;
-  const kinds = text.split(",").map((kind) => kind.trim());
-  const known: readonly string[] = EVENT_KINDS;
-  const unknown = kinds.find((kind) => !known.includes(kind));
-  if (unknown === undefined) return new Set(kinds);
-  throw new Problem(
-    "bad_request",
-    `kinds: there is no kind "${unknown}", but ${EVENT_KINDS.join(", ")}`,
-  );
-}
-
-function idOf({ boot }: EventJournal, sequence: number): string {
-  return `${boot}-${sequence}`;
-}
-
-/**
- * Finds where a reconnecting client resumes. An ID from another node, or from an earlier run of this one, gives no
- * position, so all retained events are sent.
- */
-function cursorOf(
-  journal: EventJournal,
-  id: string,
-): { readonly after: number; readonly isStranger: boolean } {
-  const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
-  if (boot === undefined || number === undefined) {
-    throw new Problem(
-      "bad_request",
-      `Last-Event-ID "${id}" is not an event ID; leave it out to start over`,
-    );
-  }
-  const after = Number(number);
-  return boot === journal.boot && after <= journal.last()
-    ? { after, isStranger: false }
-    : { after: journal.oldest() - 1, isStranger: true };
-}
-
-function lostText(count: number | null): string {
-  return count === null
-    ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
-    : `${count} events are not remembered any more`;
-}
-
-function eventOf(
-  node: number,
-  journal: EventJournal,
-  { sequence, atMs, kind, text, fields }: NodeEvent,
-): ServerSentEventMessage {
-  const body = { node, at_ms: atMs, text, ...fields };
-  return {
-    event: kind,
-    id: idOf(journal, sequence),
-    data: JSON.stringify(body),
-  };
-}
-
-/** The current state, sent at the start of a stream. */
-function observedStateToJson(
-  { stage, raft, cluster, isDiskFull, members }: ObservedState,
-): Omit<JsonOf<typeof NOW_EVENT>, "node"> {
-  const { phase, paused, mode } = cluster;
-  const primary = phase.kind === "open" ? currentPrimary(cluster) : null;
-  const grant = newestGrant(cluster);
-  return {
-    stage,
-    leader_id: raft?.leaderId ?? 0,
-    term: raft?.term ?? 0,
-    role: raft?.role ?? null,
-    members: members.map(({ id }) => id),
-    disk_full: isDiskFull,
-    phase: phase.kind,
-    epoch: grant?.epoch ?? 0,
-    primary: primary?.id ?? 0,
-    paused,
-    mode,
   };
 }

@@ -44,7 +44,7 @@ export interface Tracing {
   /** An entry is committed, and about to be applied. */
   applying(entry: Entry): void;
   /** Wraps a state machine so that its applies are traced. */
-  machine<M extends RaftStateMachine>(machine: M): M;
+  machine(machine: RaftStateMachine): RaftStateMachine;
 }
 
 interface TracedEntry {
@@ -107,7 +107,9 @@ export function createTracing(
       if (known) known.commit = null;
     },
     machine: (machine) => ({
-      ...machine,
+      createSnapshot: (index) => machine.createSnapshot(index),
+      restoreFromSnapshot: (index) => machine.restoreFromSnapshot(index),
+      getLastAppliedIndex: () => machine.getLastAppliedIndex(),
       applyOperation: (operation, index, term) => {
         const known = state.followed.get(index);
         if (!known) return machine.applyOperation(operation, index, term);

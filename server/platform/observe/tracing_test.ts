@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { Entry, RaftStateMachine } from "../../../raft/mod.ts";
+import { KV } from "../../kv/state.ts";
 import { encodePartOperation } from "../state/envelope.ts";
 import {
   createTracing,
@@ -61,7 +62,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
 
 function entryOf(index: number, mark: Uint8Array | null): Entry {
   const operation = encodePartOperation({
-    part: "kv",
+    part: KV.id,
     once: null,
     mark,
     data: new Uint8Array(),

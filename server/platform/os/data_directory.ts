@@ -10,6 +10,8 @@ import { FORMAT_VERSION } from "../../../raft/log/mod.ts";
 const FILE = "format";
 /** The folders that hold a node's state. Either may be a disk of its own. */
 const STATE_FOLDERS = ["raft", "ha"];
+/** The directory of the backlog, in the node's own. */
+export const BACKLOG_DIRECTORY = "wal_backlog";
 
 function isMarked(directory: string): Promise<boolean> {
   return Deno.lstat(join(directory, FILE)).then(() => true, () => false);

@@ -1,7 +1,7 @@
 import { assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { MAX_KEY_PAIRS } from "../../../raft/transport/mod.ts";
-import { openKeyRing } from "./access.ts";
+import { openKeyRing } from "./member_keys.ts";
 
 async function inDirectory(
   run: (directory: string) => Promise<void>,

@@ -1,27 +1,11 @@
-import { invariant, present, shortLivedBytes } from "../../../base/mod.ts";
+import { invariant, shortLivedBytes } from "../../../base/mod.ts";
 import { DIGEST_BYTES } from "../http/problem.ts";
 import type { IdempotencyKey } from "./idempotency.ts";
 
-/** The parts of a node's replicated state. */
-export const STATE_PARTS = [
-  "kv",
-  "log",
-  "members",
-  "cluster",
-  "settings",
-  "sql",
-  "tokens",
-  "joins",
-  "schedule",
-  "archive",
-] as const;
-
-/** One of {@linkcode STATE_PARTS}. */
-export type StatePart = typeof STATE_PARTS[number];
-
 /** An operation for one of the parts. */
 export interface PartOperation {
-  readonly part: StatePart;
+  /** The ID of a part; 0 for an operation without effect. */
+  readonly part: number;
   readonly once: IdempotencyKey | null;
   /**
    * The request's trace context. It does not affect the state.
@@ -44,7 +28,7 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
   const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
   const header = mark ? onceEnd + TRACE_CONTEXT_BYTES : onceEnd;
   const bytes = shortLivedBytes(header + data.length);
-  bytes[0] = STATE_PARTS.indexOf(part) | (once ? IDEMPOTENCY_FLAG : 0) |
+  bytes[0] = part | (once ? IDEMPOTENCY_FLAG : 0) |
     (mark ? TRACE_FLAG : 0);
   if (mark) {
     invariant(mark.length === TRACE_CONTEXT_BYTES, "a mark has 25 bytes");
@@ -66,11 +50,7 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
 /** Decodes an operation; its data is a view. */
 export function decodePartOperation(bytes: Uint8Array): PartOperation {
   const first = bytes[0] ?? 0xff;
-  const index = first & PART_BITS;
-  const part = present(
-    STATE_PARTS[index],
-    `part ${index} of the replicated state`,
-  );
+  const part = first & PART_BITS;
   const onceEnd = idempotencyKeyEnd(first);
   const header = (first & TRACE_FLAG) === 0
     ? onceEnd

@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
+import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/archive/mod.ts";
 import {
   type ClusterCommand,
@@ -6,24 +7,27 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { ARCHIVE } from "../../backup/member.ts";
+import { CLUSTER } from "../../ha/state.ts";
 import { encodeLogOperation } from "../../kv/log_machine.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
-import { encodeSecret } from "../../members/secret.ts";
-import { encodeSqlCommand } from "../../sql/queue.ts";
-import { encodeTokenCommand } from "../http/tokens.ts";
-import { encodePartOperation, type StatePart } from "./envelope.ts";
+import { KV, REPLICATED_LOG, termAtPosition } from "../../kv/state.ts";
+import { STATE_PARTS } from "../../node.ts";
+import { SQL_QUEUE } from "../../sql/queue.ts";
+import { TOKENS } from "../http/tokens.ts";
+import { encodePartOperation } from "./envelope.ts";
 import {
   IDEMPOTENCY_KEY_REUSED,
   IDEMPOTENCY_OK,
   type IdempotencyKey,
 } from "./idempotency.ts";
-import { createNodeMachine, type NodeMachine } from "./machine.ts";
+import { NodeMachine } from "./machine.ts";
 import {
-  encodeMemberInfo,
-  isSameMemberInfo,
+  CLUSTER_SECRET,
+  MEMBER_TABLE,
   type MemberInfo,
-} from "./members.ts";
-import { encodeRaftTiming } from "./raft_timing.ts";
+  RAFT_TIMING,
+} from "./parts.ts";
 
 const INFO: MemberInfo = {
   id: 2,
@@ -64,7 +68,7 @@ function append(data: string): Uint8Array {
 function applierOf(
   machine: NodeMachine,
 ): (
-  part: StatePart,
+  part: string,
   data: Uint8Array,
   once?: IdempotencyKey | null,
 ) => Uint8Array {
@@ -72,7 +76,11 @@ function applierOf(
     machine.applyOperation(
       {
         kind: "custom",
-        data: encodePartOperation({ part, once, data }),
+        data: encodePartOperation({
+          part: present(STATE_PARTS.find(({ name }) => name === part), part).id,
+          once,
+          data,
+        }),
       },
       machine.getLastAppliedIndex() + 1,
       termOf(machine),
@@ -87,7 +95,7 @@ function termOf(machine: NodeMachine): number {
 const SETTINGS = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
 
 function submission(sql: string): Uint8Array {
-  return encodeSqlCommand({
+  return encodeJson({
     type: "submit",
     kind: "custom",
     sql,
@@ -98,7 +106,7 @@ function submission(sql: string): Uint8Array {
 }
 
 function tokenOf(name: string): Uint8Array {
-  return encodeTokenCommand({
+  return encodeJson({
     type: "create",
     token: {
       name,
@@ -120,25 +128,25 @@ function onceOf(key: number, request: number): IdempotencyKey {
 
 /** All that a machine knows, to be compared. */
 function contentOf(machine: NodeMachine): unknown {
-  const { kv, log } = machine;
+  const [kv, { log, terms }] = [machine.get(KV), machine.get(REPLICATED_LOG)];
   return {
     applied: machine.getLastAppliedIndex(),
     revision: kv.revision(),
     digest: kv.digest(),
     keys: kv.list({ key: "", rangeEnd: "\0" }).records,
     entries: log.readRange(1, { limit: 1000 }),
-    members: [...machine.members()],
-    cluster: machine.cluster(),
-    terms: [1, 2, 150].map((position) => machine.logTerm(position)),
-    settings: machine.settings(),
-    secret: machine.secret(),
-    sql: machine.sql(),
-    tokens: [...machine.tokens()],
+    members: [...machine.get(MEMBER_TABLE)],
+    cluster: machine.get(CLUSTER),
+    terms: [1, 2, 150].map((position) => termAtPosition(terms, position)),
+    settings: machine.get(RAFT_TIMING),
+    secret: machine.get(CLUSTER_SECRET),
+    sql: machine.get(SQL_QUEUE),
+    tokens: [...machine.get(TOKENS)],
   };
 }
 
 Deno.test("a repeated request is answered as the first time and changes nothing", () => {
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   const once = onceOf(1, 1);
 
@@ -149,11 +157,11 @@ Deno.test("a repeated request is answered as the first time and changes nothing"
   assertEquals(first[0], IDEMPOTENCY_OK);
   assertEquals(again, first);
   assert(plain[0] !== undefined);
-  assertEquals(machine.log.lastPosition(), 2);
+  assertEquals(machine.get(REPLICATED_LOG).log.lastPosition(), 2);
 });
 
 Deno.test("a key that came with another request changes nothing and says so", () => {
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   apply("kv", put("a", "1"), onceOf(1, 1));
 
@@ -161,21 +169,21 @@ Deno.test("a key that came with another request changes nothing and says so", ()
     apply("kv", put("a", "2"), onceOf(1, 2)),
     Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
   );
-  assertEquals(machine.kv.get("a")?.value, "1");
+  assertEquals(machine.get(KV).get("a")?.value, "1");
   assertEquals(machine.getLastAppliedIndex(), 2);
 });
 
 Deno.test("a snapshot holds all parts of one moment, whatever is applied while it is read", () => {
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   for (let n = 0; n < 200; n++) {
     apply("kv", put(`key ${n}`, "before"), onceOf(n, n));
     apply("log", append(`entry ${n}`));
   }
-  apply("members", encodeMemberInfo(INFO));
+  apply("members", encodeJson(INFO));
   apply("cluster", encodeClusterCommand(REGISTER));
-  apply("settings", encodeRaftTiming(SETTINGS));
-  apply("settings", encodeSecret("another"));
+  apply("settings", encodeJson(SETTINGS));
+  apply("secret", encodeJson("another"));
   apply("sql", submission("select 1"));
   apply("tokens", tokenOf("a"));
   apply("tokens", tokenOf("b"));
@@ -189,18 +197,18 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("kv", put(`key ${n++}`, "after"));
     apply("kv", put(`new ${n}`, "after"), onceOf(n, 250));
     apply("log", append("after"));
-    apply("members", encodeMemberInfo({ ...INFO, name: `after ${n}` }));
+    apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
     apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
     apply(
       "settings",
-      encodeRaftTiming({ ...SETTINGS, heartbeatIntervalMs: n }),
+      encodeJson({ ...SETTINGS, heartbeatIntervalMs: n }),
     );
     apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }
   assert(n > 3, "nothing was applied in between");
 
-  const copy = createNodeMachine();
+  const copy = new NodeMachine(STATE_PARTS);
   const restore = copy.restoreFromSnapshot(index);
   for (const piece of pieces) restore.piece(piece);
   restore.done();
@@ -209,11 +217,11 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   // It goes on as the original did: repetitions are still known.
   const known = applierOf(copy)("kv", put("key 7", "before"), onceOf(7, 7));
   assertEquals(known[0], IDEMPOTENCY_OK);
-  assertEquals(copy.kv.revision(), 200);
+  assertEquals(copy.get(KV).revision(), 200);
 });
 
 Deno.test("a snapshot that is left early lets the next one begin", () => {
-  const machine = createNodeMachine();
+  const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   for (let n = 0; n < 5; n++) apply("kv", put(`key ${n}`, "1"));
 
@@ -223,12 +231,12 @@ Deno.test("a snapshot that is left early lets the next one begin", () => {
 });
 
 Deno.test("a restore replaces what was there, once it is done", () => {
-  const source = createNodeMachine();
+  const source = new NodeMachine(STATE_PARTS);
   applierOf(source)("kv", put("new", "1"));
-  const target = createNodeMachine();
+  const target = new NodeMachine(STATE_PARTS);
   const apply = applierOf(target);
   apply("kv", put("old", "1"));
-  apply("members", encodeMemberInfo(INFO));
+  apply("members", encodeJson(INFO));
   const before = contentOf(target);
 
   const pieces = [...source.createSnapshot(1)];
@@ -243,47 +251,34 @@ Deno.test("a restore replaces what was there, once it is done", () => {
 });
 
 Deno.test("a snapshot without tokens restores to none", () => {
-  const source = createNodeMachine();
+  const source = new NodeMachine(STATE_PARTS);
   const apply = applierOf(source);
   apply("tokens", tokenOf("a"));
-  apply("tokens", encodeTokenCommand({ type: "revoke", name: "a" }));
+  apply("tokens", encodeJson({ type: "revoke", name: "a" }));
   const pieces = [...source.createSnapshot(2)];
 
-  const target = createNodeMachine();
+  const target = new NodeMachine(STATE_PARTS);
   applierOf(target)("tokens", tokenOf("old"));
   const restore = target.restoreFromSnapshot(2);
   for (const piece of pieces) restore.piece(piece);
   restore.done();
-  assertEquals(target.tokens().size, 0);
+  assertEquals(target.get(TOKENS).size, 0);
 });
 
 Deno.test("a snapshot of a later version is refused by its section", () => {
-  const restore = createNodeMachine().restoreFromSnapshot(1);
+  const restore = new NodeMachine(STATE_PARTS).restoreFromSnapshot(1);
   assertThrows(
     () => restore.piece(Uint8Array.of(99)),
     RangeError,
-    "Section 99 of a snapshot is unknown",
+    "Part 99 of the replicated state is unknown",
   );
 });
 
-Deno.test("isSameMemberInfo() notices a change of every field", () => {
-  assert(isSameMemberInfo(INFO, { ...INFO }));
-  assert(!isSameMemberInfo(undefined, INFO));
-  const changes: Partial<MemberInfo>[] = [
-    { id: 3 },
-    { name: "b" },
-    { api: "b:1" },
-    { kind: "data" },
-    { version: "2" },
-    { protocol: 2 },
-  ];
-  for (const change of changes) {
-    assert(!isSameMemberInfo(INFO, { ...INFO, ...change }));
-  }
-});
-
 Deno.test("a snapshot carries the archive", () => {
-  const [machine, copy] = [createNodeMachine(), createNodeMachine()];
+  const [machine, copy] = [
+    new NodeMachine(STATE_PARTS),
+    new NodeMachine(STATE_PARTS),
+  ];
   const report = usableTarget();
   const command: ArchiveCommand = { type: "target", member: 2, report };
   const data = new TextEncoder().encode(JSON.stringify(command));
@@ -291,5 +286,5 @@ Deno.test("a snapshot carries the archive", () => {
   const restore = copy.restoreFromSnapshot(1);
   for (const piece of machine.createSnapshot(1)) restore.piece(piece);
   restore.done();
-  assertEquals(copy.archive(), { ...NO_ARCHIVE, targets: { 2: report } });
+  assertEquals(copy.get(ARCHIVE), { ...NO_ARCHIVE, targets: { 2: report } });
 });

@@ -1,151 +1,151 @@
-import { systemClock, waitForChange } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../../raft/mod.ts";
-import { encodeKvOperation } from "../../kv/operation.ts";
 import {
   type CallDeadline,
   Problem,
   proposeLimitsFor,
+  shortDigestOf,
 } from "../http/problem.ts";
+import type { RouteCall } from "../http/route.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import {
   BEGUN_FINGERPRINT,
   CANCELLED_FINGERPRINT,
   IDEMPOTENCY_OK,
+  type IdempotencyKey,
 } from "./idempotency.ts";
+import type { StatePart } from "./machine.ts";
 
-/** Commits an operation and returns the result of applying it on this node. */
-export type ProposePart = (
-  operation: PartOperation,
-  options: ProposeOptions,
-) => Promise<Uint8Array>;
+/** Changes the replicated state. */
+export class Proposer {
+  constructor(
+    readonly commit: (
+      operation: PartOperation,
+      options: ProposeOptions,
+    ) => Promise<Uint8Array>,
+  ) {}
 
-/** Creates a function that proposes operations directly to Raft, without metrics or tracing. */
-export function createPartProposer(
-  raft: Pick<RaftServer, "proposeOperation">,
-): ProposePart {
-  return async (operation, options) => {
-    const data = encodePartOperation(operation);
-    const change = { kind: "config_change", data } as const;
-    return (await raft.proposeOperation(change, options)).result;
-  };
-}
-
-/** An operation without effect. */
-const NO_OP: Pick<PartOperation, "part" | "data"> = {
-  part: "kv",
-  data: encodeKvOperation({
-    type: "transaction",
-    comparisons: [],
-    success: [],
-    failure: [],
-  }),
-};
-
-/**
- * Commits one step of a call. The first step carries the call's idempotency key, so it has no effect under that key
- * after a cancellation or after the same step of another attempt.
- *
- * @param propose Commits an operation.
- * @param step The operation.
- * @param end The call's deadline.
- * @returns The part's result.
- * @throws {Problem} When the call was cancelled.
- */
-export async function proposeStep(
-  propose: ProposePart,
-  step: Pick<PartOperation, "part" | "data">,
-  end: CallDeadline,
-): Promise<Uint8Array> {
-  const key = end.key();
-  if (key !== null) {
-    // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
-    const fingerprint = crypto.getRandomValues(new Uint8Array(key.length));
-    const operation = { ...step, once: { key, fingerprint } };
-    const said = await propose(operation, proposeLimitsFor(end));
-    if (said[0] === IDEMPOTENCY_OK) {
-      end.markCommitted();
-      return said.subarray(1);
-    }
-    await throwIfCancelled(propose, end);
+  /**
+   * Commits a command, and resolves with its result once it is applied here.
+   *
+   * @throws {RaftError} If the command was not committed in time, or the outcome is unknown.
+   */
+  async propose<S, C, R>(
+    part: StatePart<S, C, R>,
+    command: NoInfer<C>,
+    options: ProposeOptions = {},
+  ): Promise<R> {
+    return part.results.decode(
+      await this.commit(operationOf(part, command, null), options),
+    );
   }
-  const result = await propose({ ...step, once: null }, proposeLimitsFor(end));
-  end.markCommitted();
-  return result;
+
+  /** Commits the only command of a call. With an idempotency key it is applied once, and a retry gets its result. */
+  async proposeOnce<S, C, R>(
+    part: StatePart<S, C, R>,
+    command: NoInfer<C>,
+    call: RouteCall,
+  ): Promise<R> {
+    const { end } = call;
+    const key = end.key();
+    if (key === null) {
+      return await this.propose(part, command, proposeLimitsFor(end));
+    }
+    const result = await this.#claim(
+      operationOf(part, command, { key, fingerprint: fingerprintOf(call) }),
+      end,
+    );
+    if (result) return part.results.decode(result);
+    throw new Problem(
+      "key_reused",
+      "The Idempotency-Key was already used, for a different request or for one whose large result is no longer kept; use a new one",
+    );
+  }
+
+  /**
+   * Commits one step of a call. The first step carries the call's idempotency key, so it has no effect under that key
+   * after a cancellation or after the same step of another attempt.
+   *
+   * @throws {Problem} When the call was cancelled.
+   */
+  async proposeStep<S, C, R>(
+    part: StatePart<S, C, R>,
+    command: NoInfer<C>,
+    end: CallDeadline,
+  ): Promise<R> {
+    const key = end.key();
+    // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
+    const once = key &&
+      { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
+    const claimed = once &&
+      await this.#claim(operationOf(part, command, once), end);
+    const result = claimed
+      ? part.results.decode(claimed)
+      : await this.propose(part, command, proposeLimitsFor(end));
+    end.markCommitted();
+    return result;
+  }
+
+  /**
+   * Marks the start of a change that is no command itself, such as one of the membership. The call can be cancelled
+   * until the mark is committed.
+   *
+   * @throws {Problem} When the call was cancelled.
+   */
+  async beginCall(end: CallDeadline): Promise<void> {
+    const key = end.key();
+    if (key !== null) await this.#claim(markOf(key, BEGUN_FINGERPRINT), end);
+  }
+
+  /** Cancels a change unless its first step is committed. Returns whether it is cancelled. */
+  async cancel(key: Uint8Array, end: CallDeadline): Promise<boolean> {
+    const [status] = await this.commit(
+      markOf(key, CANCELLED_FINGERPRINT),
+      proposeLimitsFor(end),
+    );
+    return status === IDEMPOTENCY_OK;
+  }
+
+  /** Commits an operation under its idempotency key. Returns null if another request has that key. */
+  async #claim(
+    operation: PartOperation,
+    end: CallDeadline,
+  ): Promise<Uint8Array | null> {
+    const result = await this.commit(operation, proposeLimitsFor(end));
+    if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
+    if (!await this.cancel(present(operation.once, "a key").key, end)) {
+      return null;
+    }
+    throw new Problem("conflict", "The change was cancelled; nothing happened");
+  }
 }
 
-/**
- * Marks the start of a membership or leadership change, which is not a state machine operation itself. The call can
- * be cancelled until the marker is committed.
- *
- * @param propose Commits an operation.
- * @param end The call's deadline.
- * @throws {Problem} When the call was cancelled.
- */
-export async function beginCall(
-  propose: ProposePart,
-  end: CallDeadline,
-): Promise<void> {
-  const key = end.key();
-  if (key === null) return;
-  const operation = { ...NO_OP, once: { key, fingerprint: BEGUN_FINGERPRINT } };
-  const said = await propose(operation, proposeLimitsFor(end));
-  if (said[0] !== IDEMPOTENCY_OK) await throwIfCancelled(propose, end);
+/** Proposes to Raft directly, without metrics and traces. */
+export function proposerOf(
+  raft: Pick<RaftServer, "proposeOperation">,
+): Proposer {
+  return new Proposer(async (operation, options) =>
+    (await raft.proposeOperation({
+      kind: "custom",
+      data: encodePartOperation(operation),
+    }, options)).result
+  );
 }
 
-/**
- * Cancels a change, unless its first step is already committed.
- *
- * @param propose Commits an operation.
- * @param key The change's idempotency key.
- * @param end The deadline of the cancelling call.
- * @returns Whether the change is cancelled.
- */
-export async function cancelChange(
-  propose: ProposePart,
-  key: Uint8Array,
-  end: CallDeadline,
-): Promise<boolean> {
-  const operation = {
-    ...NO_OP,
-    once: { key, fingerprint: CANCELLED_FINGERPRINT },
-  };
-  return (await propose(operation, proposeLimitsFor(end)))[0] ===
-    IDEMPOTENCY_OK;
+function operationOf<S, C, R>(
+  part: StatePart<S, C, R>,
+  command: C,
+  once: IdempotencyKey | null,
+): PartOperation {
+  return { part: part.id, once, data: part.commands.encode(command) };
 }
 
-/**
- * For a call whose idempotency key is already taken: throws if a cancellation took it.
- *
- * @param propose Commits an operation.
- * @param end The call's deadline.
- * @throws {Problem} If the call was cancelled.
- */
-export async function throwIfCancelled(
-  propose: ProposePart,
-  end: CallDeadline,
-): Promise<void> {
-  const key = end.key();
-  if (key === null || !await cancelChange(propose, key, end)) return;
-  throw new Problem("conflict", "The change was cancelled; nothing happened");
+function markOf(key: Uint8Array, fingerprint: Uint8Array): PartOperation {
+  return { part: 0, once: { key, fingerprint }, data: new Uint8Array() };
 }
 
-/**
- * Waits for a condition that changes only when entries are applied.
- *
- * @param node The node.
- * @param holds The condition.
- * @param timeoutMs The time limit.
- * @param signal Ends the wait early.
- * @returns Whether the condition holds at the end.
- */
-export async function whenApplied(
-  { raft }: { readonly raft: Pick<RaftServer, "onChange"> },
-  holds: () => boolean,
-  timeoutMs: number,
-  signal: AbortSignal,
-): Promise<boolean> {
-  if (holds()) return true;
-  const limits = { clock: systemClock(), timeoutMs, signal };
-  await waitForChange(raft.onChange, holds, limits);
-  return holds();
+function fingerprintOf({ request, body }: RouteCall): Uint8Array {
+  const { method, url } = request;
+  const path = url.slice(url.indexOf("/", url.indexOf("//") + 2));
+  return shortDigestOf(`${method} ${path}\n${body}`);
 }

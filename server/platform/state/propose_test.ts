@@ -1,5 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { encodeKvOperation } from "../../kv/operation.ts";
+import { KV } from "../../kv/state.ts";
+import { STATE_PARTS } from "../../node.ts";
 import {
   createCallDeadline,
   NO_CALL_DEADLINE,
@@ -8,18 +10,14 @@ import {
 } from "../http/problem.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_OK } from "./idempotency.ts";
-import { createNodeMachine, type NodeMachine } from "./machine.ts";
-import {
-  beginCall,
-  cancelChange,
-  type ProposePart,
-  proposeStep,
-} from "./propose.ts";
+import { NodeMachine, type StatePart } from "./machine.ts";
+import { RAFT_TIMING } from "./parts.ts";
+import { Proposer } from "./propose.ts";
 
 const ID = "change 1";
 const KEY = shortDigestOf(ID);
 const PUT = {
-  part: "kv",
+  part: KV.id,
   data: encodeKvOperation({
     type: "put",
     key: "a",
@@ -32,13 +30,13 @@ const PUT = {
 interface Group {
   machine: NodeMachine;
   readonly operations: PartOperation[];
-  readonly propose: ProposePart;
+  readonly propose: Proposer["commit"];
 }
 
 function createGroup(): Group {
   const operations: PartOperation[] = [];
   const group: Group = {
-    machine: createNodeMachine(),
+    machine: new NodeMachine(STATE_PARTS),
     operations,
     propose: (operation) => {
       operations.push(operation);
@@ -55,7 +53,7 @@ function createGroup(): Group {
 
 /** Puts another machine in its place that was made from its snapshot. */
 function renew(group: Group): void {
-  const next = createNodeMachine();
+  const next = new NodeMachine(STATE_PARTS);
   const index = group.operations.length;
   const restore = next.restoreFromSnapshot(index);
   for (const piece of group.machine.createSnapshot(index)) restore.piece(piece);
@@ -83,7 +81,7 @@ function attempt(number: number): Entry {
 
 const CANCEL: Entry = [
   "cancel",
-  ({ propose }) => cancelChange(propose, KEY, NO_CALL_DEADLINE),
+  ({ propose }) => new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
 ];
 
 Deno.test("a change and its cancellation: in all orders the first entry decides for good, over snapshots too", async () => {
@@ -100,7 +98,7 @@ Deno.test("a change and its cancellation: in all orders the first entry decides 
         const kind = isCancelled ? "cancelled" : "committed";
         assertEquals(group.machine.change(KEY), { kind }, names);
         const effects = isCancelled ? 0 : 1;
-        assertEquals(group.machine.kv.revision(), effects, names);
+        assertEquals(group.machine.get(KV).revision(), effects, names);
       }
     }
   }
@@ -112,48 +110,51 @@ function callOf(id: string | null): ReturnType<typeof createCallDeadline> {
 
 Deno.test("nothing of a call is committed once it was cancelled", async () => {
   const group = createGroup();
-  await cancelChange(group.propose, KEY, NO_CALL_DEADLINE);
+  await new Proposer(group.propose).cancel(KEY, NO_CALL_DEADLINE);
   const steps = [
-    () => proposeStep(group.propose, PUT, callOf(ID)),
-    () => beginCall(group.propose, callOf(ID)),
+    () => new Proposer(group.propose).proposeStep(KV, PUT.data, callOf(ID)),
+    () => new Proposer(group.propose).beginCall(callOf(ID)),
   ];
   for (const step of steps) {
     await assertRejects(step, Problem, "nothing happened");
   }
-  assertEquals(group.machine.kv.revision(), 0);
+  assertEquals(group.machine.get(KV).revision(), 0);
 });
 
 Deno.test("only the first step of a call stands under its key, and each attempt takes its own steps", async () => {
   const group = createGroup();
   const { propose, operations } = group;
   const end = callOf(ID);
-  await proposeStep(propose, PUT, end);
-  await proposeStep(propose, PUT, end);
-  await beginCall(propose, end);
+  await new Proposer(propose).proposeStep(KV, PUT.data, end);
+  await new Proposer(propose).proposeStep(KV, PUT.data, end);
+  await new Proposer(propose).beginCall(end);
   assertEquals(operations.map(({ once }) => once !== null), [true, false]);
 
-  await proposeStep(propose, PUT, callOf(ID));
-  await proposeStep(propose, PUT, callOf(null));
-  assertEquals(group.machine.kv.revision(), 4);
-  assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
+  await new Proposer(propose).proposeStep(KV, PUT.data, callOf(ID));
+  await new Proposer(propose).proposeStep(KV, PUT.data, callOf(null));
+  assertEquals(group.machine.get(KV).revision(), 4);
+  assertEquals(
+    await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
+    false,
+  );
 });
 
 Deno.test("a change that the state refused has changed nothing, and says why", async () => {
   const refused = [
-    [{ ...PUT, data: Uint8Array.of(255) }, /no key-value operation/],
+    [KV, Uint8Array.of(255), /no key-value operation/],
     [
-      {
-        part: "settings",
-        data: new TextEncoder().encode(
-          '{"heartbeatIntervalMs":2,"electionTimeoutMs":1}',
-        ),
-      },
+      RAFT_TIMING,
+      { heartbeatIntervalMs: 2, electionTimeoutMs: 1 },
       /must be at least/,
     ],
   ] as const;
-  for (const [step, why] of refused) {
+  for (const [part, command, why] of refused) {
     const { machine, propose } = createGroup();
-    await proposeStep(propose, step, callOf(ID));
+    await new Proposer(propose).proposeStep(
+      part as StatePart,
+      command,
+      callOf(ID),
+    );
     const change = machine.change(KEY);
     assertEquals([change.kind, why.test(JSON.stringify(change))], [
       "refused",
@@ -165,8 +166,11 @@ Deno.test("a change that the state refused has changed nothing, and says why", a
 Deno.test("what is begun can't be cancelled any more, and may be begun again", async () => {
   const { machine, propose } = createGroup();
   for (let attempts = 0; attempts < 2; attempts++) {
-    await beginCall(propose, callOf(ID));
-    assertEquals(await cancelChange(propose, KEY, NO_CALL_DEADLINE), false);
+    await new Proposer(propose).beginCall(callOf(ID));
+    assertEquals(
+      await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
+      false,
+    );
     assertEquals(machine.change(KEY), { kind: "begun" });
   }
 });

@@ -2,7 +2,7 @@
 export interface Edit {
   /** The path from the repository root. */
   readonly file: string;
-  /** The text to replace. It must occur exactly once. */
+  /** The text to replace. It must occur exactly once, however the formatter has broken its lines. */
   readonly old: string;
   readonly new: string;
 }
@@ -71,7 +71,8 @@ function applyEdit(
   edit: Edit,
   source: string,
 ): string {
-  const times = source.split(edit.old).length - 1;
+  const pattern = patternOf(edit.old);
+  const times = source.match(pattern)?.length ?? 0;
   if (times !== 1) {
     throw new PatchError(
       `The bug ${bug.name} no longer applies: its text stands ${times} times in ` +
@@ -79,5 +80,17 @@ function applyEdit(
     );
   }
   // Pass a function, because `$` is special in a replacement string.
-  return source.replace(edit.old, () => edit.new);
+  return source.replace(pattern, () => edit.new.trim());
+}
+
+/** Matches the tokens of a text, with any white space between them, and with or without trailing commas. */
+function patternOf(text: string): RegExp {
+  const tokens = text.replaceAll(/,(?=\s*[)\]}])/g, "").match(/\w+|\S/g) ?? [];
+  const parts = tokens.map((token, at) =>
+    (at > 0 && ")]}".includes(token) ? ",?\\s*" : "") + RegExp.escape(token)
+  );
+  return new RegExp(
+    (/^\s+\w/.test(text) ? "(?<![\\w.])" : "") + parts.join("\\s*"),
+    "g",
+  );
 }

@@ -1,7 +1,5 @@
-import { apiRoutes } from "../../../server/all_routes.ts";
-import type { NodeContext } from "../../../server/context.ts";
-import { createWatchHub } from "../../../server/kv/watch.ts";
 import { RIGHTS } from "../../../server/platform/http/problem.ts";
+import { API_ROUTE_TABLE } from "../../kits/server/api/sample_kit.ts";
 
 /** The document that contains the table. */
 const PATH = new URL("../../../docs/security.md", import.meta.url);
@@ -10,11 +8,8 @@ const END = "<!-- rights end -->";
 
 /** Generates a Markdown table of the right that each route requires, from the route table. */
 export function rightsMarkdown(): string {
-  // Building the routes needs no real node.
-  const context = { version: "" } as NodeContext;
-  const routes = apiRoutes(context, () => "", createWatchHub(context));
   const rows = ["open", ...RIGHTS].flatMap((right) =>
-    routes.filter(({ access }) => access === right).map((
+    API_ROUTE_TABLE.filter(({ access }) => access === right).map((
       { method, path, summary, isForKeys },
     ) =>
       `| ${right}${

@@ -1,15 +1,12 @@
+import { encodeJson } from "../../../../base/mod.ts";
 import {
   createHttpTransport,
   createKeyPair,
 } from "../../../../raft/transport/mod.ts";
-import { startNode } from "../../../../server/member.ts";
+import { Node } from "../../../../server/node.ts";
 import { loadConfiguration } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
 import { formatConfigProblem } from "../../../../server/platform/config/origin.ts";
-import {
-  encodeJson,
-  runRpcHandler,
-} from "../../../../server/platform/peers/calls.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** A parsed response. */
@@ -81,7 +78,7 @@ export async function withNode(
     if (!loaded.ok) {
       throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
     }
-    const running = await startNode(loaded.config, "1.2.3");
+    const running = await Node.start(loaded.config, "1.2.3");
     const client = Deno.createHttpClient({});
     await using newcomers = new AsyncDisposableStack();
     const node: ApiTestNode = {
@@ -121,8 +118,7 @@ async function startNewcomer(
     clusterId: cluster.name,
     secret: new TextEncoder().encode(secret.trim()),
     listen: { host: "127.0.0.1", port },
-    onCall: async () =>
-      encodeJson(await runRpcHandler(() => Promise.resolve(identity))),
+    onCall: () => Promise.resolve(encodeJson({ ok: true, value: identity })),
   });
   await transport.start({
     message: () => {},

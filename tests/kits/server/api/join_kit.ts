@@ -1,6 +1,5 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import { startNode } from "../../../../server/member.ts";
 import {
   generateAuthority,
   generateTlsKey,
@@ -15,6 +14,7 @@ import {
   parseJoinToken,
 } from "../../../../server/members/join_token.ts";
 import type { AdmissionRequest } from "../../../../server/members/schemas.ts";
+import { Node } from "../../../../server/node.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** A node that admits others. Its calls return the body of the response. */
@@ -53,7 +53,7 @@ export async function withJoinNode<T>(
   for (const [name, text] of Object.entries(files)) {
     await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
   }
-  const running = await startNode(config, "1.2.3");
+  const running = await Node.start(config, "1.2.3");
   cleanup.defer(() => running.stop());
   using client = Deno.createHttpClient({
     proxy: { transport: "unix", path: config.api.socket },

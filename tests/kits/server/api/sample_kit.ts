@@ -1,10 +1,8 @@
 import type * as v from "valibot";
-import { apiRoutes } from "../../../../server/all_routes.ts";
-import type { NodeContext } from "../../../../server/context.ts";
-import { createWatchHub } from "../../../../server/kv/watch.ts";
 import { jsonSchemaOf } from "../../../../server/platform/http/define_route.ts";
 import type { Route } from "../../../../server/platform/http/route.ts";
 import type { JsonOf } from "../../../../server/platform/http/schemas.ts";
+import { idleNode } from "../node_kit.ts";
 
 /** The keywords of JSON Schema that describe a structure. */
 export interface SchemaNode {
@@ -19,14 +17,8 @@ export interface SchemaNode {
   readonly required?: readonly string[];
 }
 
-const CONTEXT = { version: "" } as NodeContext;
-
-/** The route table. The handlers have no node, so they cannot be called. */
-export const API_ROUTE_TABLE: readonly Route[] = apiRoutes(
-  CONTEXT,
-  () => "",
-  createWatchHub(CONTEXT),
-);
+/** The route table. Its node is not started. */
+export const API_ROUTE_TABLE: readonly Route[] = (await idleNode()).routes;
 
 /** Finds the route of a request. The path may have a query. */
 export function routeOfRequest(

@@ -1,11 +1,14 @@
 import { extname, join } from "node:path";
-import { createNodeMetrics } from "../../../../server/node_metrics.ts";
+import { createNodeMetrics } from "../../../../server/platform/observe/node_metrics.ts";
 import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
+import { idleNode } from "../../../kits/server/node_kit.ts";
 import { ALERT_RULES, selectorsOf } from "./alerts.ts";
 import { dashboardJson } from "./dashboard.ts";
 
 const PAGE = "docs/monitoring.md";
 const MARK = "<!-- deno task docs monitoring writes the rest of this page -->";
+
+const NODE = await idleNode();
 
 /** Lists every metric that a node defines, by name. */
 export function definedMetrics(): {
@@ -14,7 +17,7 @@ export function definedMetrics(): {
   help: string;
 }[] {
   const histograms: ReturnType<typeof definedMetrics> = [];
-  const { registry } = createNodeMetrics({
+  createNodeMetrics({
     node: { id: 1, name: "", cluster: "", version: "" },
     status: () => null,
     peers: () => null,
@@ -25,9 +28,10 @@ export function definedMetrics(): {
       },
     },
   });
-  return [...registry.readings(), ...histograms].toSorted((a, b) =>
-    a.name < b.name ? -1 : 1
-  );
+  return [...NODE.local.metrics.registry.readings(), ...histograms].toSorted((
+    a,
+    b,
+  ) => a.name < b.name ? -1 : 1);
 }
 
 /** Lists the metrics that a query uses. */

@@ -9,12 +9,12 @@ import {
 } from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
-import { BACKLOG_DIRECTORY } from "../backup/backlog.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
+import { BACKLOG_DIRECTORY } from "../platform/os/data_directory.ts";
 import {
   lockDataDirectory,
   signalNode,

@@ -6,12 +6,15 @@ import {
   findBinaries,
   prepareDataUpgrade,
 } from "../../pg/instance/mod.ts";
-import { lockLocalNode, queryLocalNode } from "../members/local_node.ts";
+import {
+  instanceOptions,
+  refuseSyncRace,
+  resolveNodeBinaries,
+} from "../ha/local_postgres.ts";
+import { CLUSTER_RESPONSE } from "../ha/schemas.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/process_control.ts";
-import { refuseSyncRace } from "./ha.ts";
-import { instanceOptions, resolveNodeBinaries } from "./local_postgres.ts";
-import { CLUSTER_RESPONSE } from "./schemas.ts";
+import { lockLocalNode, queryLocalNode } from "./local_commands.ts";
 
 /** Options of a major upgrade and of its rehearsal. */
 interface MajorUpgradeOptions {

@@ -5,7 +5,9 @@ const OWN_URL = import.meta.url;
 const IS_SOURCE = OWN_URL.endsWith(".ts");
 
 /** The module that a router thread runs. In a single-file bundle this is the bundle itself. */
-const PROGRAM = IS_SOURCE ? new URL("./worker.ts", OWN_URL).href : OWN_URL;
+const PROGRAM = IS_SOURCE
+  ? new URL("../../router/loop/worker.ts", OWN_URL).href
+  : OWN_URL;
 /** The directory that contains all imports of that module. */
 const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 

@@ -1,50 +1,29 @@
-import { type Clock, systemClock } from "../base/mod.ts";
-import type { DriverObserver, RaftErrorCode, RaftStatus } from "../raft/mod.ts";
-import { defineBackupMetrics } from "./backup/metrics.ts";
-import type { BackupsJson } from "./backup/schemas.ts";
-import { createPatroniMetrics } from "./compat/patroni_status.ts";
-import { createRamdMetrics } from "./compat/ramd_status.ts";
-import type { NodeContext } from "./context.ts";
-import {
-  type ClusterAvailability,
-  defineClusterMetrics,
-  definePostgresMetrics,
-  type PostgresStatus,
-} from "./ha/metrics.ts";
-import {
-  defineResourceMetrics,
-  type NodeResources,
-} from "./health/resources.ts";
-import type { Node } from "./node.ts";
-import {
-  defineHttpMetrics,
-  defineListenerMetrics,
-  type HttpListenerStatus,
-  type HttpRecorder,
-} from "./platform/http/metrics.ts";
-import { Problem } from "./platform/http/problem.ts";
+import { type Clock, systemClock } from "../../../base/mod.ts";
+import type {
+  DriverObserver,
+  RaftErrorCode,
+  RaftStatus,
+} from "../../../raft/mod.ts";
+import { defineHttpMetrics, type HttpRecorder } from "../http/metrics.ts";
 import {
   createMetricRegistry,
   DELAY_BUCKETS_SECONDS,
   type MetricObserver,
   type MetricRegistry,
-} from "./platform/observe/metrics.ts";
+} from "./metrics.ts";
 import {
   defineProcessMetrics,
   type EventLoopSampler,
   type ProcessUsage,
   readProcessUsage,
   sampleEventLoop,
-} from "./platform/observe/process_metrics.ts";
+} from "./process_metrics.ts";
 import {
   defineDriverMetrics,
   definePeerMetrics,
   defineRaftMetrics,
   type PeersStats,
-} from "./platform/observe/raft_metrics.ts";
-import type { RouterStats } from "./router/loop/messages.ts";
-import { defineRouterMetrics } from "./router/metrics.ts";
-import { refreshMetrics, type SqlServices } from "./sql/services.ts";
+} from "./raft_metrics.ts";
 
 /** The outcome of a proposal: applied, refused without effect, or unknown. */
 type ProposalOutcomeLabel = "applied" | "refused" | "unknown";
@@ -84,70 +63,17 @@ interface NodeInfoLabels {
   readonly version: string;
 }
 
-/** The sources of a node's metrics. */
 export interface NodeMetricsOptions {
   readonly node: NodeInfoLabels;
-  /** Returns the Raft status; null before there is one. */
+  /** Null until the node has joined. */
   readonly status: () => RaftStatus | null;
-  /** Returns the traffic with each peer; null before there is a transport. */
   readonly peers: () => PeersStats | null;
-  /**
-   * Returns the status of the local PostgreSQL; null if there is none.
-   *
-   * @default {() => null}
-   */
-  readonly postgres?: () => PostgresStatus | null;
-  /**
-   * Returns this node's view of the cluster; null before it has one.
-   *
-   * @default {() => null}
-   */
-  readonly availability?: () => ClusterAvailability | null;
-  /** @default {no metrics of keys} */
-  readonly keys?: () =>
-    | { readonly bytes: number; readonly quotaBytes: number }
-    | null;
-  /** @default {no metrics of backups} */
-  readonly backups?: () => BackupsJson | null;
-  /**
-   * Returns the last measurement of disks, connections and slots.
-   *
-   * @default {() => null}
-   */
-  readonly resources?: () => NodeResources | null;
-  /**
-   * Returns the router's statistics; null if there is no router.
-   *
-   * @default {() => null}
-   */
-  readonly router?: () => RouterStats | null;
-  /**
-   * Returns the status of the node's HTTP listeners.
-   *
-   * @default {() => []}
-   */
-  readonly servers?: () => readonly HttpListenerStatus[];
-  /**
-   * Measures the process.
-   *
-   * @default {readProcessUsage}
-   */
   readonly process?: () => ProcessUsage;
-  /**
-   * An additional consumer of histogram values.
-   *
-   * @default {null}
-   */
+  /** An additional consumer of histogram values. */
   readonly mirror?: MetricObserver | null;
-  /**
-   * Where time comes from.
-   *
-   * @default {systemClock()}
-   */
   readonly clock?: Clock;
 }
 
-/** All metrics of a node. */
 export interface NodeMetrics {
   /** Accepts further metrics. Its `render()` produces the body of `/metrics`. */
   readonly registry: MetricRegistry;
@@ -175,26 +101,6 @@ function defineIdentity(registry: MetricRegistry, node: NodeInfoLabels): void {
     help: "Always 1; the labels say which node this is",
     labels: ["id", "name", "cluster", "version"],
   }).with({ id: `${id}`, name, cluster, version }).set(1);
-}
-
-function defineKeys(
-  registry: MetricRegistry,
-  keys: NonNullable<NodeMetricsOptions["keys"]>,
-): void {
-  registry.read(keys, [
-    {
-      name: "pgraft_kv_bytes",
-      help: "The size of all keys and values",
-      type: "gauge",
-      read: ({ bytes }) => bytes,
-    },
-    {
-      name: "pgraft_kv_quota_bytes",
-      help: "The size beyond which writes of keys are refused",
-      type: "gauge",
-      read: ({ quotaBytes }) => quotaBytes,
-    },
-  ]);
 }
 
 function defineElections(registry: MetricRegistry): NodeMetrics["sawLeader"] {
@@ -249,7 +155,7 @@ function defineEventLoop(
 }
 
 /**
- * Defines all metrics of a node.
+ * Defines the metrics of Raft, the API and the process. Each feature adds its own to the registry.
  *
  * @param options The node's identity and the sources of its metrics.
  * @returns The recorders and the registry.
@@ -271,15 +177,8 @@ export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
   const { node, status, peers } = options;
   const registry = createMetricRegistry(options.mirror ?? null);
   defineIdentity(registry, node);
-  defineKeys(registry, options.keys ?? (() => null));
   defineRaftMetrics(registry, status);
   definePeerMetrics(registry, peers);
-  definePostgresMetrics(registry, options.postgres ?? (() => null));
-  defineBackupMetrics(registry, options.backups ?? (() => null));
-  defineClusterMetrics(registry, options.availability ?? (() => null));
-  defineResourceMetrics(registry, options.resources ?? (() => null));
-  defineRouterMetrics(registry, options.router ?? (() => null));
-  defineListenerMetrics(registry, options.servers ?? (() => []));
   defineProcessMetrics(registry, options.process ?? readProcessUsage);
   return {
     registry,
@@ -288,32 +187,5 @@ export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
     proposalEnded: defineProposals(registry),
     sawLeader: defineElections(registry),
     ...defineEventLoop(registry, options.clock ?? systemClock()),
-  };
-}
-
-/** Creates the function that renders `/metrics`, unless metrics are disabled. */
-export function createMetricsRenderer(
-  node: Node,
-  context: NodeContext,
-  { settings }: SqlServices,
-): () => Promise<string> {
-  const aliases = node.config.api.metricsAliases;
-  const has = (name: typeof aliases): boolean =>
-    aliases === name || aliases === "all";
-  const patroni = createPatroniMetrics(context);
-  const ramd = createRamdMetrics(context);
-  return async () => {
-    if (!settings.live.metricsEnabled) {
-      throw new Problem(
-        "not_found",
-        "pgraft.metrics_enabled is off on this node",
-      );
-    }
-    const [metrics, facts] = await Promise.all([
-      refreshMetrics(node),
-      aliases === "none" ? null : context.serverFacts(),
-    ]);
-    return metrics.render() + (has("patroni") ? patroni(facts) : "") +
-      (has("ramd") ? ramd(facts, metrics.samples()) : "");
   };
 }

@@ -1,8 +1,12 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import type { Node } from "../node.ts";
-import { Problem } from "../platform/http/problem.ts";
-import { createAskMember } from "./answers.ts";
-import type { MemberAnswers } from "./questions.ts";
+import type { RaftStatus } from "../../../raft/mod.ts";
+import {
+  callPeersBy,
+  idleNode,
+  runOn,
+} from "../../../tests/kits/server/node_kit.ts";
+import { Problem } from "../http/problem.ts";
+import { Question } from "./question.ts";
 
 Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
   const refusal = (code: string): Uint8Array =>
@@ -23,15 +27,16 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
       ],
     ] as const
   ) {
-    const node = {
-      stage: "running",
-      config: { node: { id: 1 } },
-      raft: { status: () => ({ members: [{ id: 2, address: "b:7" }] }) },
-      relay: { http: () => ({ call }) },
-    } as unknown as Node;
-    const ask = createAskMember(node, {} as MemberAnswers);
+    const status = {
+      members: [{ id: 2, address: "b:7" }],
+    } as unknown as RaftStatus;
+    const { node } = runOn(await idleNode(), { status: () => status });
+    callPeersBy(node, call);
+    const signal = new Question(node, "signal", (_input: null) => null, {
+      isChange: true,
+    });
     const problem = await assertRejects(
-      () => ask(2, "cancel", { pid: 7, start: "1" }),
+      () => signal.ask(2, null),
       Problem,
       text,
     );

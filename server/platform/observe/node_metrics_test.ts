@@ -1,15 +1,15 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import type { Clock } from "../base/mod.ts";
-import type { MemberStatus, RaftStatus } from "../raft/mod.ts";
-import { checkExposition } from "../tests/kits/server/observe/exposition.ts";
+import type { Clock } from "../../../base/mod.ts";
+import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
+import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
 import {
   createNodeMetrics,
   type NodeMetrics,
   type NodeMetricsOptions,
   proposalOutcomeLabelOf,
 } from "./node_metrics.ts";
-import { SAMPLE_INTERVAL_MS } from "./platform/observe/process_metrics.ts";
-import type { PeersStats } from "./platform/observe/raft_metrics.ts";
+import { SAMPLE_INTERVAL_MS } from "./process_metrics.ts";
+import type { PeersStats } from "./raft_metrics.ts";
 
 const OTHER_MEMBER: MemberStatus = {
   id: 2,

@@ -1,0 +1,277 @@
+import { join } from "node:path";
+import { decodeJson, encodeJson, systemRandom } from "../../base/mod.ts";
+import {
+  type Agent,
+  type AgentPorts,
+  type ProbeTotals,
+  startAgent,
+} from "../../pg/agent/mod.ts";
+import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
+import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
+import {
+  type AgentReport,
+  areSessionsHeld,
+  plannedStopOf,
+  type RouterReport,
+  type SourceView,
+  verifierFingerprint,
+} from "../../pg/policy/mod.ts";
+import type { NodeId } from "../../raft/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { logger } from "../platform/observe/logger.ts";
+import type { AgentReports } from "./agent_reports.ts";
+import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
+import { agentGraceMs } from "./policy_loop.ts";
+import { createRoleHook, type RoleHook } from "./role_hook.ts";
+import { CLUSTER, onClusterChange } from "./state.ts";
+
+/** The name of the download that a node without pg_basebackup requests from a peer. */
+const BACKUP_DOWNLOAD = "backup";
+
+/** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
+const CONFIRM_TIMEOUT_MS = 1000;
+
+const LOG = logger("postgresql");
+
+/** What the other features do for the agent. */
+export type AgentServices =
+  & Pick<
+    AgentPorts,
+    | "copyFromArchive"
+    | "hasArchive"
+    | "readArchivedWal"
+    | "keepsUnarchivedWal"
+    | "configurationLoaded"
+    | "takeReloadRequest"
+  >
+  & { routerReport(): RouterReport | null };
+
+/** Connects the agent of this node's PostgreSQL to Raft and to the other agents. */
+export class LocalAgent {
+  readonly #node: LocalNode;
+  readonly #local: LocalPostgres | null;
+  readonly #reports: AgentReports;
+  /** Null on a witness, and until the node is a member. */
+  #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
+
+  constructor(
+    node: LocalNode,
+    local: LocalPostgres | null,
+    reports: AgentReports,
+  ) {
+    this.#node = node;
+    this.#local = local;
+    this.#reports = reports;
+    const openBackup = createBackupSource(local?.instance ?? null);
+    node.peers.downloads.push(async (name) =>
+      name === BACKUP_DOWNLOAD && reports.isStarted ? await openBackup() : null
+    );
+    node.peers.on.note = (data) => reports.record(decodeJson(data));
+    node.peers.on.presence = (id, isPresent) => {
+      reports.presence(id, isPresent);
+      if (!isPresent) this.#running?.agent.wake();
+    };
+  }
+
+  async start({ routerReport, ...services }: AgentServices): Promise<void> {
+    const [node, local, reports] = [this.#node, this.#local, this.#reports];
+    if (!local) return;
+    const {
+      id,
+      raft,
+      clock,
+      config: { cluster, postgresql, node: { dataDir } },
+    } = node;
+    const state = (): ClusterState => node.state(CLUSTER);
+    const log: InstanceLog = (level, message, fields) =>
+      LOG[level](message, fields);
+    const hook = createRoleHook({
+      command: postgresql.onRoleChange,
+      timeoutMs: postgresql.onRoleChangeTimeoutMs,
+      env: {
+        PGRAFT_NODE_ID: String(id),
+        PGRAFT_NODE_NAME: node.name,
+        PGRAFT_CLUSTER: cluster.name,
+      },
+      clock,
+      wallMs: () => Date.now(),
+      log,
+    });
+    const agent = await startAgent({
+      id,
+      instance: local.instance,
+      version: local.binaries.version,
+      canRewind: local.binaries.hasRewind,
+      address: postgresql.advertise,
+      mode: cluster.synchronousMode,
+      cluster: {
+        maximumLagBytes: cluster.maximumLagBytes,
+        stallTimeoutMs: cluster.stallTimeoutMs,
+        kvQuotaBytes: cluster.kvQuotaBytes,
+      },
+      parameters: postgresql.parameters,
+      hba: postgresql.hba,
+      adopt: cluster.adopt,
+      firstContent: () => readBootstrapContent(postgresql),
+      directory: join(dataDir, "ha"),
+      get electionTimeoutMs(): number {
+        return node.electionTimeoutMs;
+      },
+      get agentGraceMs(): number {
+        return agentGraceMs(node.electionTimeoutMs);
+      },
+      clock,
+      random: systemRandom(),
+      log,
+      ports: {
+        ...services,
+        ...peerAgentPorts(reports, state),
+        state,
+        onChange: (listener) => onClusterChange(node, listener),
+        confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
+        propose: (command) => node.internal.propose(CLUSTER, command),
+        broadcast(seen): void {
+          hook.observe(seen);
+          const [roleChange, router] = [hook.last(), routerReport()];
+          const report = {
+            ...seen,
+            ...roleChange && { roleChange },
+            ...router && { router },
+          };
+          reports.record(report);
+          const note = encodeJson(report);
+          for (const member of node.otherMembers()) {
+            node.peers.http.note(member.id, note);
+          }
+        },
+        hasLeader: () => raft.leadership().leaderId !== 0,
+        isAdmitted: (verifier) =>
+          reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
+            .includes(verifierFingerprint(verifier)) === true,
+        isRemoved: () => node.stage === "removed",
+        openBackup: (from, signal) =>
+          node.download(from, BACKUP_DOWNLOAD, signal),
+        wallMs: () => Date.now(),
+      },
+    });
+    this.#running = { agent, hook };
+  }
+
+  /** Has the agent report at once. */
+  report(): void {
+    this.#running?.agent.report();
+  }
+
+  /** What the local write probe has committed. */
+  probeTotals(): ProbeTotals | null {
+    return this.#running?.agent.probeTotals() ?? null;
+  }
+
+  async stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void> {
+    await this.#running?.agent.stop(onStop);
+    await this.#running?.hook.stop(onStop === "stop");
+  }
+}
+
+type PeerAgentPorts = Pick<
+  AgentPorts,
+  | "isAgentLost"
+  | "silentMsOf"
+  | "reportOf"
+  | "isStreaming"
+  | "awaitsCheckpoint"
+  | "sourceOf"
+  | "hasRoom"
+  | "oldestLogOf"
+  | "areSessionsHeld"
+  | "logicalSlotsOf"
+>;
+
+/** The agent's view of the other agents. The report of a lost agent is ignored. */
+function peerAgentPorts(
+  reports: AgentReports,
+  state: () => ClusterState,
+): PeerAgentPorts {
+  const report = (id: NodeId): AgentReport | null =>
+    reports.isLost(id) ? null : reports.report(id);
+  return {
+    isAgentLost: (id) => reports.isLost(id),
+    silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
+    reportOf: report,
+    isStreaming(id, epoch): boolean {
+      const following = report(id)?.following;
+      return following?.epoch === epoch && following.streaming;
+    },
+    awaitsCheckpoint: (id) => report(id)?.awaitsCheckpoint === true,
+    sourceOf(id, epoch): SourceView {
+      const primary = report(id)?.primary;
+      if (primary?.epoch !== epoch) return "unheard";
+      return primary.hasCheckpoint ? "checkpointed" : "promoted";
+    },
+    hasRoom: (id) =>
+      report(id)?.state === "streaming" && report(id)?.hasRoom === true,
+    oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
+    areSessionsHeld(waitedMs): boolean {
+      const seen = reports.observations();
+      const stop = plannedStopOf(state(), seen);
+      return !stop || areSessionsHeld(seen, stop, waitedMs);
+    },
+    logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
+  };
+}
+
+/** Each base backup costs the primary a session, a slot and a full read of its data. */
+const MAX_BACKUPS = 4;
+
+/** The bytes of a base backup that is sent to a peer. */
+type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
+
+/**
+ * Serves base backups of an instance, with limited concurrency.
+ *
+ * @param instance The source; null for a witness.
+ * @returns A function that opens a backup, or returns null on a witness or at the limit.
+ */
+function createBackupSource(
+  instance: Instance | null,
+): () => Promise<BackupStream | null> {
+  let running = 0;
+  return async () => {
+    if (instance === null || running >= MAX_BACKUPS) return null;
+    running += 1;
+    try {
+      return withEndCallback(await instance.backup(), () => running -= 1);
+    } catch (error) {
+      running -= 1;
+      throw error;
+    }
+  };
+}
+
+/** Calls `onEnd` once when the stream ends, fails or is cancelled. */
+function withEndCallback(feed: BackupStream, onEnd: () => void): BackupStream {
+  const reader = feed.getReader();
+  let hasEnded = false;
+  const end = (): void => {
+    if (!hasEnded) onEnd();
+    hasEnded = true;
+  };
+  return new ReadableStream({
+    pull: async (controller) => {
+      try {
+        const { done, value } = await reader.read();
+        if (!done) return controller.enqueue(value);
+        end();
+        controller.close();
+      } catch (error) {
+        end();
+        throw error;
+      }
+    },
+    cancel: async (reason) => {
+      end();
+      await reader.cancel(reason);
+    },
+  }, { highWaterMark: 0 });
+}

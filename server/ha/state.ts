@@ -1,0 +1,55 @@
+import {
+  applyCommand,
+  type ClusterCommand,
+  type ClusterState,
+  type CommandResult,
+  decodeClusterCommand,
+  decodeState,
+  EMPTY_STATE,
+  encodeClusterCommand,
+  encodeState,
+} from "../../pg/cluster/mod.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import {
+  type NodeMachine,
+  type StatePart,
+  valuePart,
+} from "../platform/state/machine.ts";
+
+/** The PostgreSQL cluster: its members, its primary, its configuration and its history. */
+export const CLUSTER: StatePart<ClusterState, ClusterCommand, CommandResult> = {
+  ...valuePart({
+    id: 4,
+    name: "cluster",
+    empty: EMPTY_STATE,
+    codec: { encode: encodeState, decode: decodeState },
+    apply: (state, command: ClusterCommand) => applyCommand(state, command),
+  }),
+  commands: { encode: encodeClusterCommand, decode: decodeClusterCommand },
+};
+
+/** The epoch whose primary is open; 0 while there is none. */
+export function openEpochOf(machine: NodeMachine): number {
+  const { phase } = machine.get(CLUSTER);
+  return phase.kind === "open" ? phase.epoch : 0;
+}
+
+/** Tells of changes to the cluster or the Raft leadership, and not of writes to keys. Returns what unsubscribes. */
+export function onClusterChange(
+  node: LocalNode,
+  listener: () => void,
+): () => void {
+  const { raft } = node;
+  let seen = node.state(CLUSTER);
+  let { term, leaderId } = raft.leadership();
+  return raft.onChange(() => {
+    const now = raft.leadership();
+    if (
+      node.state(CLUSTER) === seen && now.term === term &&
+      now.leaderId === leaderId
+    ) return;
+    seen = node.state(CLUSTER);
+    ({ term, leaderId } = now);
+    listener();
+  });
+}

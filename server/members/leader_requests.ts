@@ -1,0 +1,176 @@
+import type { MemberStatus, RaftServer, RaftStatus } from "../../raft/mod.ts";
+import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
+import {
+  type CallDeadline,
+  Problem,
+  requireTimeLeft,
+} from "../platform/http/problem.ts";
+import { addressObjection } from "./join_token.ts";
+
+/** A change of members or leadership that an operator asks for. */
+export type LeaderOperation =
+  | { readonly kind: "transfer"; readonly target: number }
+  | {
+    readonly kind: "add";
+    readonly id: number;
+    readonly incarnation: number;
+    readonly address: string;
+    /** The node's public key. */
+    readonly key: string;
+    readonly role: "voter" | "witness" | "learner";
+    readonly expectedIndex: number | null;
+  }
+  | { readonly kind: "remove"; readonly id: number; readonly force: boolean }
+  | { readonly kind: "promote"; readonly id: number };
+
+/** How long a change of members or leadership may take. */
+const MEMBERSHIP_TIMEOUT_MS = 10_000;
+
+/** A node's request to join the cluster. */
+export interface JoinRequest {
+  readonly kind: "join";
+  readonly id: number;
+  readonly incarnation: number;
+  readonly address: string;
+  /** Its public key. */
+  readonly key: string;
+}
+
+/** A member's request to replace its public key. */
+interface RekeyRequest {
+  readonly kind: "rekey";
+  readonly id: number;
+  readonly key: string;
+}
+
+/** A request that only the leader executes. */
+export type MembershipRequest = LeaderOperation | JoinRequest | RekeyRequest;
+
+/**
+ * Executes a request on the leader.
+ *
+ * @param raft This node, which must be the leader.
+ * @param request The request.
+ * @param end The deadline for starting the change and for learning its outcome.
+ * @throws {RaftError} If this node is not the leader, or the change is refused.
+ */
+export async function executeMembershipRequest(
+  raft: RaftServer,
+  request: MembershipRequest,
+  end: CallDeadline,
+): Promise<void> {
+  requireTimeLeft(end);
+  const timeoutMs = Math.min(MEMBERSHIP_TIMEOUT_MS, end.remainingMs());
+  validateRequest(raft, request);
+  switch (request.kind) {
+    case "transfer":
+      // Use the full timeout. The leader aborts a transfer sooner, and only then is it certain to stay leader.
+      return await raft.transferLeadership(request.target, {
+        timeoutMs: MEMBERSHIP_TIMEOUT_MS,
+      });
+    case "remove": {
+      const { id, force } = request;
+      return await raft.removeMember(id, { force, timeoutMs });
+    }
+    case "promote":
+      return await raft.promoteMember(request.id, "voter", { timeoutMs });
+    case "add": {
+      const { kind: _, expectedIndex, ...member } = request;
+      return await raft.addMember(member, {
+        timeoutMs,
+        ...(expectedIndex === null ? {} : { expectedIndex }),
+      });
+    }
+    case "join":
+      return await addJoiningNode(raft, request);
+    case "rekey":
+      return await raft.rekeyMember(request.id, request.key, { timeoutMs });
+  }
+}
+
+/**
+ * Validates a request. A committed invalid address would stop every member when it opens a stream to it.
+ */
+function validateRequest(raft: RaftServer, request: MembershipRequest): void {
+  const { members, role } = raft.status();
+  switch (request.kind) {
+    case "add":
+    case "join": {
+      const objection = addressObjection(request.address);
+      if (objection !== null) throw new Problem("bad_request", objection);
+      return requirePublicKey(request);
+    }
+    case "remove":
+    case "promote":
+      // A follower may not know the member yet.
+      if (role !== "leader" || members.some(({ id }) => id === request.id)) {
+        return;
+      }
+      throw new Problem(
+        "not_found",
+        `Node ${request.id} is no member of the cluster`,
+      );
+    case "rekey":
+      return requirePublicKey(request);
+    case "transfer":
+      return;
+  }
+}
+
+/** A member without a key would count for the majority, and could never be heard. */
+function requirePublicKey({ id, key }: Pick<JoinRequest, "id" | "key">): void {
+  if (isPublicKey(key)) return;
+  throw new Problem(
+    "bad_request",
+    `Node ${id} gave no valid public key: check its member_keys.json`,
+  );
+}
+
+/** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
+async function addJoiningNode(
+  raft: RaftServer,
+  request: JoinRequest,
+): Promise<void> {
+  const timeoutMs = MEMBERSHIP_TIMEOUT_MS;
+  const status = raft.status();
+  const former = status.members.find(({ id }) => id === request.id);
+  if (former?.incarnation === request.incarnation) {
+    if (former.address === request.address) return;
+    return await raft.moveMember(request.id, request.address, { timeoutMs });
+  }
+  const { kind: _, ...member } = request;
+  if (former) {
+    refuseDuplicateId(status, former, request);
+    await raft.removeMember(request.id, { timeoutMs });
+  }
+  await raft.addMember(member, { timeoutMs });
+}
+
+function refuseDuplicateId(
+  status: RaftStatus,
+  former: MemberStatus,
+  request: JoinRequest,
+): void {
+  if (status.role !== "leader" || former.active !== true) return;
+  throw new Problem(
+    "conflict",
+    `Node ${request.id} at ${former.address} is alive with another data directory; ` +
+      `stop it, or give the node at ${request.address} another id`,
+  );
+}
+
+/** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */
+export function authorizeRequest(
+  request: MembershipRequest,
+  caller: CallingNode,
+): void {
+  const isOwn = request.kind === "join"
+    ? request.id === caller.id && request.incarnation === caller.incarnation
+    : request.kind === "rekey" && request.id === caller.id;
+  const isAllowed = caller.isMember
+    ? request.kind !== "rekey" || isOwn
+    : request.kind === "join" && isOwn;
+  if (isAllowed) return;
+  const detail = `Node ${caller.id} may not ask for that: ${request.kind}`;
+  throw new Problem("forbidden", detail);
+}

@@ -1,0 +1,395 @@
+import { messageOf, present } from "../../base/mod.ts";
+import { type NodeId, RaftError } from "../../raft/mod.ts";
+import type { CallingNode } from "../../raft/transport/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import { removeFromSyncRules } from "../ha/operator_requests.ts";
+import type { StillKnownJson } from "../ha/schemas.ts";
+import {
+  type CallDeadline,
+  createCallDeadline,
+  NO_CALL_DEADLINE,
+  Problem,
+  requireTimeLeft,
+} from "../platform/http/problem.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { logger } from "../platform/observe/logger.ts";
+import type { MemberList } from "../platform/peers/member_keys.ts";
+import type { RemoteCall } from "../platform/peers/peers.ts";
+import { Question } from "../platform/peers/question.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
+import type { BootstrapPeer, BootstrapResponse } from "./bootstrap_decision.ts";
+import {
+  addressObjection,
+  newcomerObjection,
+  type NodeIntroduction,
+} from "./join_token.ts";
+import {
+  authorizeRequest,
+  executeMembershipRequest,
+  type JoinRequest,
+  type LeaderOperation,
+  type MembershipRequest,
+} from "./leader_requests.ts";
+import {
+  generateClusterSecret,
+  generateNextSecret,
+  readOwnSecret,
+} from "./secret.ts";
+import {
+  digestSecrets,
+  listStillKnown,
+  type SecretDigests,
+} from "./shared_secrets.ts";
+
+/** How long one call to a peer may take. */
+const CALL_TIMEOUT_MS = 12_000;
+
+/** The timeout of bootstrap and member list queries. */
+const QUERY_TIMEOUT_MS = 1000;
+
+/** How long a request waits for a leader before it fails. */
+const LEADER_WAIT_MS = 5000;
+
+/** A removal waits for this answer, often from a machine that is gone. */
+const DIGESTS_TIMEOUT_MS = 1000;
+const LOG = logger("node");
+
+/** A request for the leader on the wire. It is forwarded at most once. */
+interface MembershipCall extends WithDeadline, NodeIntroduction {
+  readonly request: MembershipRequest;
+  readonly mayForward: boolean;
+}
+
+/** Changes who is a member, and the keys and the secret by which nodes prove it. */
+export class Members {
+  readonly node: LocalNode;
+  /** What this node tells those who ask whether the cluster exists. */
+  bootstrapState: BootstrapResponse = {
+    incarnation: 0,
+    key: "",
+    foundingId: "",
+    founded: null,
+  };
+  readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
+  readonly #request: RemoteCall<MembershipCall, MemberList | null>;
+  readonly #rotateKey: RemoteCall<WithDeadline, void>;
+  readonly #digests: Question<string, SecretDigests>;
+  /** No node knows this secret, so no node can join with it. */
+  readonly #noSecret = generateClusterSecret();
+  #ownSecret = "";
+
+  constructor(readonly ha: Ha) {
+    const node = this.node = ha.node;
+    const { peers } = node;
+    this.#queryBootstrap = peers.define("founding", (_input: null) => ({
+      ...this.bootstrapState,
+      // A member that joined later knows no founders, but it knows that the cluster exists (R34).
+      founded: this.bootstrapState.founded ?? (node.hasJoined ? [] : null),
+      name: node.name,
+      nowMs: Date.now(),
+    }), { isForNewcomers: true });
+    this.#request = peers.define(
+      "membership",
+      (call: MembershipCall, caller) => this.#serveRequest(call, caller),
+      { isForNewcomers: true },
+    );
+    this.#rotateKey = peers.define(
+      "renew_key",
+      (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)),
+    );
+    this.#digests = new Question(
+      node,
+      "secret_digests",
+      (salt: string) => digestSecrets(node.config, salt),
+      { timeoutMs: DIGESTS_TIMEOUT_MS },
+    );
+  }
+
+  /** Reads the node's secret, and opens the peer port. */
+  async listen(): Promise<void> {
+    const { config, peers, incarnation, credentials } = this.node;
+    this.#ownSecret = await readOwnSecret(config);
+    await peers.listen(
+      incarnation,
+      () => new TextEncoder().encode(this.secret()),
+      credentials.certificates.peers,
+    );
+  }
+
+  /** The secret that new nodes need to join. */
+  secret(): string {
+    return (this.node.state(CLUSTER_SECRET) ?? this.#ownSecret) ||
+      this.#noSecret;
+  }
+
+  /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no answer. */
+  queryBootstrap(peer: BootstrapPeer): Promise<BootstrapResponse> {
+    return this.#queryBootstrap(peer, null, {
+      timeoutMs: QUERY_TIMEOUT_MS,
+      signal: this.node.signal,
+    });
+  }
+
+  /** Sends this node's request to join to any member, which forwards it to the leader. Returns the member list. */
+  async requestJoin(
+    address: string,
+    introduction: NodeIntroduction = {},
+  ): Promise<MemberList> {
+    const call = {
+      ...introduction,
+      request: this.joinRequest(),
+      mayForward: true,
+    };
+    const list = await this.#request({ id: null, address }, call, {
+      timeoutMs: CALL_TIMEOUT_MS,
+      signal: this.node.signal,
+    });
+    return present(list, "the members");
+  }
+
+  joinRequest(): JoinRequest {
+    const { id, incarnation, raftAddress: address, peers } = this.node;
+    return { kind: "join", id, incarnation, address, key: peers.publicKey };
+  }
+
+  /** Makes a change that an operator asks for. */
+  async change(request: LeaderOperation, end: CallDeadline): Promise<void> {
+    this.node.requireMember();
+    await this.node.internal.beginCall(end);
+    await this.onLeader(request, end);
+  }
+
+  /** Adds a node that runs and waits to be added. `refusal` makes the error for one that can't be reached. */
+  async add(
+    { id, address, role = "voter", expectedIndex = null }:
+      & BootstrapPeer
+      & Partial<Extract<LeaderOperation, { kind: "add" }>>,
+    end: CallDeadline,
+    refusal?: (why: string) => Error,
+  ): Promise<void> {
+    const objection = addressObjection(address);
+    if (objection !== null) {
+      throw refusal?.(objection) ?? new Problem("bad_request", objection);
+    }
+    const { incarnation, key } = await this.queryBootstrap({ id, address })
+      .catch((error) => {
+        const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
+        throw refusal?.(why) ??
+          new Problem("conflict", `${why}; start pgraft serve there first`);
+      });
+    await this.change({
+      kind: "add",
+      id,
+      incarnation,
+      key,
+      address,
+      role,
+      expectedIndex,
+    }, end);
+  }
+
+  /**
+   * Removes a member for good. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced: the
+   * member must not rejoin with the old one, nor learn the new one before its removal.
+   */
+  async remove(
+    id: number,
+    end: CallDeadline,
+    { force = false, keepsSecret = false } = {},
+  ): Promise<void> {
+    // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
+    if (!force) await removeFromSyncRules(this.ha.forCall({ end }), id);
+    if (keepsSecret) {
+      return await this.change({ kind: "remove", id, force }, end);
+    }
+    try {
+      await this.node.internal.proposeStep(CLUSTER_SECRET, "", end);
+    } catch (error) {
+      // The block may still be committed. Lift it in the background.
+      if (error instanceof RaftError && error.code === "outcome_unknown") {
+        void this.#unblockJoins();
+      }
+      throw error;
+    }
+    try {
+      await this.change({ kind: "remove", id, force }, end);
+    } finally {
+      await this.#unblockJoins();
+    }
+  }
+
+  /** Asks the members which secrets they share with one that is about to be removed. */
+  async findStillKnown(
+    id: number,
+    keepsSecret: boolean,
+  ): Promise<StillKnownJson[]> {
+    const { answers, missing } = await this.#digests.askEach(
+      this.node.members(),
+      crypto.randomUUID(),
+    );
+    return listStillKnown({
+      removed: answers.find(({ member_id }) => member_id === id)?.answer ??
+        null,
+      staying: answers.filter(({ member_id }) => member_id !== id),
+      silent: missing.filter(({ member_id }) => member_id !== id).map((
+        { member },
+      ) => member),
+      hasDatabase: this.ha.state().systemId !== null,
+      keepsSecret,
+    });
+  }
+
+  /** Has a member replace its key. Established streams stay open. */
+  async rotateKey(id: number, end: CallDeadline): Promise<void> {
+    const { node } = this;
+    await node.internal.beginCall(end);
+    const member = node.raft.status().configuration.members.find((one) =>
+      one.id === id
+    );
+    if (!member) {
+      throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+    }
+    if (id !== node.id) {
+      return await this.#rotateKey(member, limitOf(end), {
+        timeoutMs: callTimeoutMs(limitOf(end)),
+      });
+    }
+    await this.onLeader({
+      kind: "rekey",
+      id,
+      key: await node.peers.keys.next(member.key),
+    }, end);
+    LOG.info("This node's member key was rotated");
+  }
+
+  /** Afterwards no node can join with the old secret. Members do not need it. */
+  async rotateSecret(end: CallDeadline): Promise<void> {
+    await this.node.internal.proposeStep(
+      CLUSTER_SECRET,
+      await generateNextSecret(this.node.config),
+      end,
+    );
+    LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
+  }
+
+  /**
+   * Executes a request on the leader, here or by a call.
+   *
+   * @throws {Problem} If the request times out or is refused.
+   */
+  async onLeader(request: MembershipRequest, end: CallDeadline): Promise<void> {
+    const { raft, id: ownId } = this.node;
+    let leaderId = await this.#awaitLeader(end);
+    if (request.kind === "remove" && request.id === leaderId) {
+      // Transfer leadership first: the others accept no message from a removed member.
+      await this.onLeader({ kind: "transfer", target: 0 }, end);
+      leaderId = await this.#awaitLeader(end, leaderId);
+      // A new leader changes no members until it has committed an entry, and a read waits for just that.
+      await raft.read(() => {}, {
+        timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()),
+      });
+    }
+    if (leaderId === ownId) {
+      return await executeMembershipRequest(raft, request, end);
+    }
+    const leader = raft.status().members.find(({ id }) => id === leaderId);
+    if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
+    const call = { request, mayForward: false, ...limitOf(end) };
+    await this.#request(leader, call, { timeoutMs: callTimeoutMs(call) }).catch(
+      (error) => {
+        if (error instanceof Problem) throw error;
+        throw new Problem(
+          "outcome_unknown",
+          `Node ${leaderId}, the leader, did not answer: ${
+            messageOf(error)
+          }; look at /v1/nodes whether it happened`,
+          { cause: error },
+        );
+      },
+    );
+  }
+
+  async #serveRequest(
+    call: MembershipCall,
+    caller: CallingNode,
+  ): Promise<MemberList | null> {
+    const { node } = this;
+    const { request, mayForward } = call;
+    authorizeRequest(request, caller);
+    if (!node.hasJoined) {
+      throw new Problem("no_quorum", "The node has not joined yet");
+    }
+    const { members, leaderId } = node.raft.status();
+    const former = request.kind === "join"
+      ? members.find(({ id }) => id === request.id)
+      : undefined;
+    if (
+      request.kind === "join" && former?.incarnation !== request.incarnation
+    ) {
+      const others = members.filter((member) => member !== former);
+      const objection = newcomerObjection(call, {
+        id: node.id,
+        table: node.state(MEMBER_TABLE),
+        others,
+      });
+      if (objection !== null) throw new Problem("conflict", objection);
+    }
+    if (leaderId === node.id || !mayForward) {
+      await executeMembershipRequest(node.raft, request, endOf(call));
+    } else await this.onLeader(request, endOf(call));
+    return request.kind === "join" ? node.peers.committedMembers() : null;
+  }
+
+  /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */
+  async #awaitLeader(end: CallDeadline, formerId = 0): Promise<NodeId> {
+    const { node } = this;
+    const isKnown = (): boolean =>
+      ![0, formerId].includes(node.raft.leadership().leaderId);
+    requireTimeLeft(end);
+    await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, end.remainingMs()));
+    requireTimeLeft(end);
+    if (isKnown()) return node.raft.leadership().leaderId;
+    throw new Problem(
+      "no_quorum",
+      "No leader is known; try again when there is",
+    );
+  }
+
+  /** There is no deadline: joins must not stay blocked because the client is gone. */
+  async #unblockJoins(): Promise<void> {
+    // This node may be the removed member.
+    await this.rotateSecret(NO_CALL_DEADLINE).catch((error) =>
+      LOG.warning(
+        "Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member",
+        { reason: messageOf(error) },
+      )
+    );
+  }
+}
+
+/** A call that may carry the client's deadline. */
+interface WithDeadline {
+  /** The time left to start the change. Clocks differ between nodes, so this is a duration. */
+  readonly leftMs?: number;
+}
+
+function limitOf(end: CallDeadline): WithDeadline {
+  const leftMs = end.remainingMs();
+  return leftMs === Infinity ? {} : { leftMs };
+}
+
+/** Times out by the client's deadline, so that the client learns in time that the outcome is unknown. */
+function callTimeoutMs({ leftMs = Infinity }: WithDeadline): number {
+  return Math.min(CALL_TIMEOUT_MS, leftMs);
+}
+
+function endOf({ leftMs }: WithDeadline): CallDeadline {
+  if (leftMs === undefined) return NO_CALL_DEADLINE;
+  const nowMs = (): number => performance.now();
+  return createCallDeadline({
+    nowMs,
+    endMs: nowMs() + leftMs,
+    signal: null,
+    id: null,
+  });
+}

@@ -1,0 +1,414 @@
+import { createHash } from "node:crypto";
+import {
+  formatHostPort,
+  messageOf,
+  systemClock,
+  waitForChange,
+} from "../../base/mod.ts";
+import {
+  createRaftServer,
+  type DriverObserver,
+  type MemberStatus,
+  type NodeId,
+  type ProposeOptions,
+  RaftError,
+  type RaftLogStore,
+  type RaftServer,
+  type RaftStatus,
+} from "../../raft/mod.ts";
+import type { NodeConfig } from "./config/node_config.ts";
+import type { HttpListenerStats } from "./http/connection_table.ts";
+import type { Credentials } from "./http/credentials.ts";
+import { browserOrigins } from "./http/origins.ts";
+import { Problem } from "./http/problem.ts";
+import { type AuditTrail, createAuditLog } from "./observe/audit.ts";
+import {
+  createActivityRecorder,
+  createEventJournal,
+  type EventJournal,
+} from "./observe/event_journal.ts";
+import {
+  createLogLevelControl,
+  logger,
+  type LogLevel,
+  type LogLevelControl,
+} from "./observe/logger.ts";
+import type { RecentLogEvent } from "./observe/logging.ts";
+import {
+  createNodeMetrics,
+  type NodeMetrics,
+  proposalOutcomeLabelOf,
+} from "./observe/node_metrics.ts";
+import {
+  createOtelObserver,
+  createTracing,
+  openTelemetry,
+  type Otel,
+  type Tracing,
+} from "./observe/tracing.ts";
+import { Peers } from "./peers/peers.ts";
+import type { PartOperation } from "./state/envelope.ts";
+import { NodeMachine, type StatePart } from "./state/machine.ts";
+import { MEMBER_TABLE, type MemberInfo } from "./state/parts.ts";
+import { Proposer, proposerOf } from "./state/propose.ts";
+
+/** An idle peer pings four times in this time. */
+const PEER_SILENCE_MS = 1000;
+const NOT_JOINED = "The node has not joined the cluster yet";
+const LOG = logger("node");
+
+/** The stage of a node's life cycle. */
+export type NodeStage =
+  | "founding"
+  | "joining"
+  | "starting"
+  | "running"
+  | "removed";
+
+/** The result of reading the configuration file again. The node's log says why it failed. */
+export type ReloadOutcome =
+  | { readonly kind: "failed" }
+  | {
+    readonly kind: "read";
+    readonly changed: readonly string[];
+    readonly applied: readonly string[];
+  };
+
+/** The controls that the process gives to its node. */
+export interface NodeHost {
+  /** The last events that were logged. */
+  recentLogs(): readonly RecentLogEvent[];
+  /** Changes the log level. */
+  setLevel(level: LogLevel): void;
+  /** Reads the configuration file again. */
+  readonly reloadConfig: () => Promise<ReloadOutcome>;
+}
+
+/** A process without a log or a configuration file. */
+export const NO_HOST: NodeHost = {
+  recentLogs: () => [],
+  setLevel: () => {},
+  reloadConfig: () => Promise.resolve({ kind: "failed" }),
+};
+
+export interface LocalNodeOptions {
+  readonly config: NodeConfig;
+  readonly version: string;
+  readonly credentials: Credentials;
+  readonly host: NodeHost;
+  readonly store: RaftLogStore;
+}
+
+/** What every feature builds on: this node's identity, its place in the Raft group, and its instruments. */
+export class LocalNode {
+  readonly config: NodeConfig;
+  readonly version: string;
+  readonly credentials: Credentials;
+  readonly host: NodeHost;
+  readonly id: NodeId;
+  readonly name: string;
+  readonly kind: MemberInfo["kind"];
+  readonly clusterName: string;
+  /** The cluster's ID in etcd's format: a 64-bit number. */
+  readonly clusterNumber: string;
+  readonly raftAddress: string;
+  readonly apiAddress: string;
+  /** The URL schemes of this node's ports, also assumed for the other nodes. */
+  readonly schemes: Readonly<Record<"peers" | "api", "http" | "https">>;
+  readonly clock = systemClock();
+  readonly startedAtMs = this.clock.nowMs();
+  readonly stopping = new AbortController();
+  /** Aborted when the node begins to stop. */
+  readonly signal = this.stopping.signal;
+  readonly machine: NodeMachine;
+  readonly peers: Peers;
+  readonly raft: RaftServer;
+  /** For what clients ask for. It is counted and traced, and refused unless the node is a member. */
+  readonly proposer = new Proposer((operation, options) =>
+    this.#commit(operation, options)
+  );
+  /** For pgraft's own commands. */
+  readonly internal: Proposer;
+  readonly journal = createEventJournal(() => Date.now());
+  readonly activity = createActivityRecorder(() => this.peers.traffic);
+  readonly audit: AuditTrail;
+  readonly logLevel: LogLevelControl;
+  readonly metrics: NodeMetrics;
+  /** Null, like `tracing`, unless OpenTelemetry is on. */
+  readonly otel: Otel | null;
+  readonly tracing: Tracing | null;
+  readonly #partNames: ReadonlyMap<number, string>;
+  /** Identifies the data directory. */
+  incarnation = 0;
+  stage: NodeStage = "starting";
+  /** Why the node is not running yet. */
+  waitingFor: string | null = null;
+  raftRuns = false;
+  isDiskFull = false;
+  /** It can be changed for the whole cluster. */
+  electionTimeoutMs: number;
+  apiStats: () => HttpListenerStats | null = () => null;
+
+  constructor(
+    { config, version, credentials, host, store }: LocalNodeOptions,
+    parts: readonly StatePart[],
+  ) {
+    const { node: { id, name }, cluster, raft, api, log } = config;
+    this.config = config;
+    this.version = version;
+    this.credentials = credentials;
+    this.host = host;
+    this.id = id;
+    this.name = name;
+    this.kind = config.postgresql.managed ? "data" : "witness";
+    this.clusterName = cluster.name;
+    this.clusterNumber = createHash("sha256").update(cluster.name).digest()
+      .readBigUInt64BE().toString();
+    this.raftAddress = formatHostPort(raft.advertise);
+    this.apiAddress = formatHostPort(api.advertise);
+    this.schemes = {
+      peers: raft.tlsCert === null ? "http" : "https",
+      api: api.tlsCert === null ? "http" : "https",
+    };
+    this.electionTimeoutMs = raft.electionTimeoutMs;
+    this.machine = new NodeMachine(parts);
+    this.#partNames = new Map(parts.map(({ id, name }) => [id, name]));
+    this.peers = new Peers(
+      config,
+      this.signal,
+      () => this.raftRuns ? this.raft.status().commitIndex : 0,
+    );
+    this.audit = createAuditLog(log.audit);
+    this.logLevel = createLogLevelControl(log.level, host.setLevel);
+    this.otel = openTelemetry(version);
+    this.tracing = this.otel &&
+      createTracing(this.otel, {
+        id,
+        leaderId: () => this.raft.leadership().leaderId,
+      });
+    this.metrics = createNodeMetrics({
+      mirror: this.otel && createOtelObserver(this.otel.meter),
+      node: { id, name, cluster: cluster.name, version },
+      status: () => this.hasJoined ? this.raft.status() : null,
+      peers: () => this.hasJoined ? this.peers.http.stats() : null,
+    });
+    this.raft = createRaftServer({
+      id,
+      cluster: {
+        clusterId: cluster.name,
+        heartbeatIntervalMs: raft.heartbeatIntervalMs,
+        electionTimeoutMs: raft.electionTimeoutMs,
+        snapshotDistance: raft.snapshotDistance,
+        maxEntrySizeBytes: raft.maxEntrySizeBytes,
+      },
+      stateMachine: this.tracing?.machine(this.machine) ?? this.machine,
+      store,
+      transport: this.peers.transport,
+      observer: observerOf(this.metrics, this.journal, this.tracing),
+      onDiskFull: (isFull) => {
+        this.isDiskFull = isFull;
+        if (isFull) {
+          LOG.error(
+            "The disk is full: writes wait until there is space, reads go on",
+          );
+        } else LOG.info("The disk has space again");
+      },
+    });
+    this.internal = proposerOf(this.raft);
+  }
+
+  /** Whether the node is past bootstrap and join, so that its Raft server can be used. */
+  get hasJoined(): boolean {
+    return this.stage === "running" || this.stage === "removed";
+  }
+
+  get uptimeMs(): number {
+    return this.clock.nowMs() - this.startedAtMs;
+  }
+
+  /** @throws {Problem} While the node is still bootstrapping or joining. */
+  requireJoined(): void {
+    if (!this.hasJoined) {
+      throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
+    }
+  }
+
+  /** @throws {Problem} Also on a removed node, which would wait for a leader forever. */
+  requireMember(): void {
+    if (this.stage !== "running") {
+      throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
+    }
+  }
+
+  /** @throws {Problem} Until the node has joined. */
+  status(): RaftStatus {
+    this.requireJoined();
+    return this.raft.status();
+  }
+
+  /** A part of the replicated state, as far as it is applied here. */
+  state<S, C, R>(part: StatePart<S, C, R>): S {
+    return this.machine.get(part);
+  }
+
+  /** Runs a query once all earlier commits are applied here. */
+  read<T>(query: () => T): Promise<T> {
+    return this.readAt(false, query);
+  }
+
+  /** Like `read`, but a stale read does not wait, and works without a majority. */
+  async readAt<T>(isStale: boolean, query: () => T): Promise<T> {
+    if (isStale) this.requireJoined();
+    else this.requireMember();
+    return await this.raft.read(query, {
+      consistency: isStale ? "stale" : "linearizable",
+    });
+  }
+
+  /** Waits for a condition that changes only with Raft's state. Returns whether it holds. */
+  async waitFor(
+    holds: () => boolean,
+    timeoutMs: number,
+    signal = this.signal,
+  ): Promise<boolean> {
+    if (!holds()) {
+      await waitForChange((listener) => this.raft.onChange(listener), holds, {
+        clock: this.clock,
+        timeoutMs,
+        signal,
+      });
+    }
+    return holds();
+  }
+
+  /** What a member has registered, or what stands in until it has. */
+  describe(
+    { id, role }: Pick<MemberStatus, "id" | "role">,
+  ): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
+    const { kind = role === "witness" ? "witness" : "data", api = "" } =
+      this.state(MEMBER_TABLE).get(id) ?? {};
+    return { id, name: this.nameOf(id), kind, api };
+  }
+
+  nameOf(id: NodeId): string {
+    return this.state(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
+  }
+
+  /** @throws {Problem} Until the node has joined. */
+  members(): ReturnType<LocalNode["describe"]>[] {
+    return this.status().members.map((member) => this.describe(member));
+  }
+
+  /** None until the node has joined. */
+  otherMembers(): MemberStatus[] {
+    return this.hasJoined
+      ? this.raft.status().members.filter(({ id }) => id !== this.id)
+      : [];
+  }
+
+  /** Whether data has come from a member lately. A silent member is as missing as one that refuses connections. */
+  isReachable(member: MemberStatus): boolean {
+    return member.id === this.id ||
+      (member.active ??
+        (!member.gone &&
+          (this.#silentMs(member) ?? Infinity) <= PEER_SILENCE_MS));
+  }
+
+  /** The leader uses a member's last response. Other nodes use the last data received from it. */
+  lastContactMs(member: MemberStatus): number | null {
+    const ms = member.id === this.id
+      ? 0
+      : member.lastContactMs ?? this.#silentMs(member);
+    return ms === null ? null : Math.round(ms);
+  }
+
+  /** The origins of the committed members' APIs. The page calls no others, and no other page may call this node. */
+  memberOrigins(): string[] {
+    return browserOrigins(
+      this.schemes.api,
+      this.stage === "running" ? this.members().map(({ api }) => api) : [],
+    );
+  }
+
+  download(
+    from: NodeId,
+    name: string,
+    signal?: AbortSignal,
+  ): AsyncIterable<Uint8Array> {
+    const member = this.raft.status().members.find(({ id }) => id === from);
+    if (member) return this.peers.download(member, name, signal);
+    throw new Error(`Node ${from} is no member`);
+  }
+
+  #silentMs({ id }: MemberStatus): number | null {
+    return this.peers.http.stats().get(id)?.silentMs ?? null;
+  }
+
+  async #commit(
+    operation: PartOperation,
+    options: ProposeOptions,
+  ): Promise<Uint8Array> {
+    this.requireMember();
+    const trace = this.tracing?.propose({
+      "pgraft.part": this.#partNames.get(operation.part) ?? "none",
+    });
+    try {
+      const result = await this.internal.commit({
+        ...operation,
+        mark: trace?.mark ?? null,
+      }, options);
+      this.metrics.proposalEnded("applied");
+      trace?.ended(null);
+      return result;
+    } catch (error) {
+      if (error instanceof RaftError) {
+        this.metrics.proposalEnded(proposalOutcomeLabelOf(error.code));
+      }
+      trace?.ended(error instanceof RaftError ? error.code : "failed");
+      throw error;
+    }
+  }
+}
+
+/** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
+function observerOf(
+  { observer }: NodeMetrics,
+  journal: EventJournal,
+  tracing: Tracing | null,
+): DriverObserver {
+  const tell = (what: "taken" | "installed", sizeBytes: number): void =>
+    journal.record({
+      kind: "snapshot",
+      text: what === "taken"
+        ? `A snapshot of ${sizeBytes} bytes was taken`
+        : `The leader's snapshot of ${sizeBytes} bytes was installed`,
+      fields: { what, size_bytes: sizeBytes },
+    });
+  return {
+    ...observer,
+    ...tracing
+      ? { appending: tracing.appending, applying: tracing.applying }
+      : {},
+    snapshotTaken: (sizeBytes, tookMs) => {
+      observer.snapshotTaken?.(sizeBytes, tookMs);
+      tell("taken", sizeBytes);
+    },
+    snapshotUnreadable: (index, error) => {
+      const text =
+        `The snapshot at entry ${index} can't be read for a member that needs it: ` +
+        `${
+          messageOf(error)
+        }; another one is taken in its place. Check this node's disk`;
+      LOG.error(text);
+      journal.record({
+        kind: "snapshot",
+        text,
+        fields: { what: "unreadable", index },
+      });
+    },
+    snapshotInstalled: (sizeBytes) => {
+      observer.snapshotInstalled?.(sizeBytes);
+      tell("installed", sizeBytes);
+    },
+  };
+}

@@ -1,0 +1,404 @@
+import {
+  decodeJson,
+  encodeJson,
+  messageOf,
+  pause,
+  present,
+  systemClock,
+} from "../../../base/mod.ts";
+import {
+  type Index,
+  type Message,
+  type NodeId,
+  RaftError,
+  type RaftTransport,
+  type TransportEvents,
+} from "../../../raft/mod.ts";
+import {
+  type CallingNode,
+  createHttpTransport,
+  type HttpTransport,
+} from "../../../raft/transport/mod.ts";
+import type { NodeConfig } from "../config/node_config.ts";
+import type { HttpListenerStats } from "../http/connection_table.ts";
+import { logTlsFailures } from "../http/credentials.ts";
+import { Problem, type ProblemCode } from "../http/problem.ts";
+import type { TlsStore } from "../http/tls_store.ts";
+import { logger } from "../observe/logger.ts";
+import { createPeerDialer } from "./dialer.ts";
+import {
+  createMembership,
+  type KeyRing,
+  type KnownMember,
+  type MemberList,
+  type Membership,
+  openKeyRing,
+} from "./member_keys.ts";
+
+/** The minimum interval between two searches for a newer member list, and the timeout of one query. */
+const SEARCH_INTERVAL_MS = 1000;
+/** A download that is silent for this long counts as frozen or dead. */
+const DOWNLOAD_IDLE_TIMEOUT_MS = 30_000;
+const LOG = logger("node");
+
+/** A member by its address. Without an ID, any node of the cluster may answer. */
+export interface PeerAddress {
+  readonly id: NodeId | null;
+  readonly address: string;
+}
+
+/**
+ * Calls a function on another node.
+ *
+ * @throws {Problem} What the function threw there. Any other error means that there was no answer.
+ */
+export type RemoteCall<I, O> = (
+  peer: PeerAddress,
+  input: I,
+  options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
+) => Promise<O>;
+
+export type CallResponse =
+  | { readonly ok: true; readonly value: unknown }
+  | { readonly ok: false; readonly code: ProblemCode; readonly detail: string };
+
+type Download = (
+  name: string,
+) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
+
+/** Counts of Raft's messages, which only grow. */
+interface RaftMessageCounts {
+  messagesReceived: number;
+  heartbeatsSent: number;
+  /** The number of terms in which this node started a vote or pre-vote. */
+  electionsStarted: number;
+  /** The last of these terms. */
+  electionTerm: number;
+}
+
+/** This node's connections to the other members: Raft's messages, calls, notes and downloads. */
+export class Peers {
+  readonly membership: Membership;
+  readonly traffic: RaftMessageCounts = {
+    messagesReceived: 0,
+    heartbeatsSent: 0,
+    electionsStarted: 0,
+    electionTerm: 0,
+  };
+  /** Each has one owner, which replaces it. */
+  readonly on = {
+    note: (_data: Uint8Array): void => {},
+    /** A peer's process was found up or gone. */
+    presence: (_peer: NodeId, _isPresent: boolean): void => {},
+    /** A peer says that this node was removed. */
+    removed: (): void => {},
+  };
+  readonly downloads: Download[] = [];
+  listenerStats: () => HttpListenerStats | null = () => null;
+  readonly #config: NodeConfig;
+  readonly #signal: AbortSignal;
+  readonly #calls = new Map<
+    string,
+    (body: Uint8Array, caller: CallingNode) => unknown
+  >();
+  /** The members that were found at another address than the member list has. */
+  readonly #moves = new Map<
+    NodeId,
+    { readonly from: KnownMember; readonly to: string }
+  >();
+  readonly #queryMembers = this.define(
+    "members",
+    (_input: null) => this.committedMembers(),
+  );
+  #keys: KeyRing | null = null;
+  #http: HttpTransport | null = null;
+  /** Null while Raft does not run. Calls are answered all the same. */
+  #events: TransportEvents | null = null;
+  #isSilent = false;
+  #isSearching = false;
+
+  constructor(
+    config: NodeConfig,
+    signal: AbortSignal,
+    commitIndex: () => Index,
+  ) {
+    this.#config = config;
+    this.#signal = signal;
+    this.membership = createMembership({
+      id: config.node.id,
+      pairs: () => this.#keys?.pairs() ?? [],
+      commitIndex,
+      onUnknownPeer: () => void this.#searchMembers(),
+    });
+  }
+
+  /** What Raft sends through. It exists before the port is open, which needs the identity in Raft's log. */
+  readonly transport: RaftTransport = {
+    start: (events) => Promise.resolve(void (this.#events = events)),
+    send: (message) => this.#send(message),
+    setPeers: (_peers, at) => {
+      if (at !== undefined) this.membership.follow(at);
+      this.#connect();
+    },
+    probe: (peer) => this.http.probe(peer),
+    stop: async () => {
+      this.#events = null;
+      await this.#http?.stop();
+    },
+  };
+
+  get http(): HttpTransport {
+    return present(this.#http, "an open peer port");
+  }
+
+  get keys(): KeyRing {
+    return present(this.#keys, "the node's keys");
+  }
+
+  /** The key that the node presents when it bootstraps or joins. */
+  get publicKey(): string {
+    return present(this.keys.pairs()[0], "a key pair").publicKey;
+  }
+
+  /** Loads the node's member keys, or generates them at its first start. */
+  async loadKeys(): Promise<void> {
+    this.#keys = await openKeyRing(this.#config.node.dataDir);
+  }
+
+  /** Opens the peer port. `secret` authenticates the nodes that are no members yet. */
+  async listen(
+    incarnation: number,
+    secret: () => Uint8Array,
+    tls: TlsStore | null,
+  ): Promise<void> {
+    const { node, cluster, raft } = this.#config;
+    const { host, port } = raft.listen;
+    const clock = systemClock();
+    this.#http = createHttpTransport({
+      nodeId: node.id,
+      incarnation,
+      clusterId: cluster.name,
+      secret,
+      keys: this.membership,
+      listen: { host, port },
+      names: [host, raft.advertise.host],
+      wire: createPeerDialer({
+        clock,
+        tls,
+        isOptional: raft.tlsOptional,
+        onTlsFailure: logTlsFailures("peers", clock),
+        onListening: (stats) => this.listenerStats = stats,
+      }),
+      onRefused: (peer, reason) => {
+        if (reason === "removed") return this.on.removed();
+        // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
+        if (reason !== "unknown_member") {
+          LOG.warning("A peer refused this node's connection", {
+            peer,
+            reason,
+          });
+        }
+      },
+      onTrouble: (peer, what) => LOG.info(what, { peer }),
+      onNote: (_peer, data) => this.on.note(data),
+      onDownload: (name) => this.#serveDownload(name),
+      onCall: async (name, body, caller) =>
+        encodeJson(await this.serveCall(name, body, caller)),
+    });
+    await this.#http.start({
+      message: (message) => {
+        this.traffic.messagesReceived += 1;
+        if (!this.#isSilent) this.#events?.message(message);
+      },
+      gone: (peer) => {
+        this.#events?.gone(peer);
+        this.on.presence(peer, false);
+      },
+      present: (peer) => {
+        this.#events?.present(peer);
+        this.on.presence(peer, true);
+      },
+    });
+  }
+
+  /**
+   * Serves a function to the members, and returns what calls it on one of them. Input and output travel as JSON, and
+   * are not validated, since peers are authenticated and share a protocol version.
+   */
+  define<I, O>(
+    name: string,
+    serve: (input: I, caller: CallingNode) => O | Promise<O>,
+    { isForNewcomers = false } = {},
+  ): RemoteCall<I, O> {
+    this.#calls.set(name, (body, caller) => {
+      if (caller.isMember || isForNewcomers) {
+        return serve(decodeJson(body), caller);
+      }
+      throw new Problem(
+        "forbidden",
+        `Node ${caller.id} is not a member: it may only ask to join`,
+      );
+    });
+    return async ({ id, address }, input, options) => {
+      const response = decodeJson<CallResponse>(
+        await this.http.call({ id, address }, name, encodeJson(input), options),
+      );
+      if (response.ok) return response.value as O;
+      throw new Problem(response.code, response.detail);
+    };
+  }
+
+  download(
+    { id, address }: PeerAddress & { readonly id: NodeId },
+    name: string,
+    signal?: AbortSignal,
+  ): AsyncIterable<Uint8Array> {
+    return this.http.download({ id, address }, name, {
+      idleTimeoutMs: DOWNLOAD_IDLE_TIMEOUT_MS,
+      ...signal && { signal },
+    });
+  }
+
+  /** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
+  committedMembers(): MemberList {
+    if (this.membership.isCommitted()) return this.membership.roster();
+    throw new Problem("busy", "The members are being changed; ask again");
+  }
+
+  /**
+   * Adopts a peer's member list. A node receives only over streams that it opens, so a node that just joined or was
+   * down must know the leader before it can receive from it.
+   */
+  learnMembers(list: MemberList): void {
+    this.membership.learn(list);
+    this.#connect();
+  }
+
+  /** Calls a member at another address, until its address in the member list changes. */
+  learnMove(from: KnownMember, to: string): void {
+    this.#moves.set(from.id, { from, to });
+    this.#connect();
+  }
+
+  /** A member's new address while the member list still has the old one; else null. */
+  movedTo(id: NodeId): string | null {
+    return this.#moves.get(id)?.to ?? null;
+  }
+
+  /** Stops all Raft traffic for good. A removed node must not vote for a former member that is unaware of its removal. */
+  silence(): void {
+    this.#isSilent = true;
+    this.#http?.setPeers(new Map());
+  }
+
+  #send(message: Message): void {
+    if (this.#isSilent) return;
+    const { kind, term } = message;
+    const { traffic } = this;
+    if (kind === "heartbeat") traffic.heartbeatsSent += 1;
+    if (
+      (kind === "pre_vote" || kind === "vote") && traffic.electionTerm !== term
+    ) {
+      traffic.electionTerm = term;
+      traffic.electionsStarted += 1;
+    }
+    this.http.send(message);
+  }
+
+  #others(): KnownMember[] {
+    return this.membership.roster().members.filter(({ id }) =>
+      id !== this.#config.node.id
+    );
+  }
+
+  #connect(): void {
+    for (const [id, { from }] of this.#moves) {
+      const now = this.membership.memberOf(id);
+      if (
+        now?.address !== from.address || now.incarnation !== from.incarnation
+      ) this.#moves.delete(id);
+    }
+    if (this.#isSilent) return;
+    this.http.setPeers(
+      new Map(
+        this.#others().map((
+          { id, address },
+        ) => [id, this.movedTo(id) ?? address]),
+      ),
+    );
+  }
+
+  /** Answers a peer's call. */
+  async serveCall(
+    name: string,
+    body: Uint8Array,
+    caller: CallingNode,
+  ): Promise<CallResponse> {
+    try {
+      const serve = this.#calls.get(name);
+      if (serve) return { ok: true, value: await serve(body, caller) };
+      return {
+        ok: false,
+        code: "not_found",
+        detail: `There is no call "${name}"`,
+      };
+    } catch (error) {
+      return { ok: false, code: codeOf(error), detail: messageOf(error) };
+    }
+  }
+
+  async #serveDownload(name: string): ReturnType<Download> {
+    for (const open of this.downloads) {
+      const stream = await open(name);
+      if (stream) return stream;
+    }
+    return null;
+  }
+
+  /** An unknown node has connected, so this one may have missed a change of the members, and not know the leader. */
+  async #searchMembers(): Promise<void> {
+    if (this.#isSearching) return;
+    this.#isSearching = true;
+    const signal = this.#signal;
+    const { index } = this.membership.roster();
+    for (const member of this.#others()) {
+      if (signal.aborted) return;
+      try {
+        const list = await this.#queryMembers(member, null, {
+          timeoutMs: SEARCH_INTERVAL_MS,
+          signal,
+        });
+        if (list.index <= index) continue;
+        LOG.info("A peer reported a newer member list", {
+          peer: member.id,
+          members: list.members.map(({ id }) => id).join(", "),
+        });
+        this.learnMembers(list);
+        break;
+      } catch (error) {
+        LOG.debug("Could not fetch the member list from a peer", {
+          peer: member.id,
+          reason: messageOf(error),
+        });
+      }
+    }
+    await pause(systemClock(), SEARCH_INTERVAL_MS, signal);
+    this.#isSearching = false;
+  }
+}
+
+function codeOf(error: unknown): ProblemCode {
+  if (error instanceof Problem) return error.code;
+  if (!(error instanceof RaftError)) return "internal";
+  switch (error.code) {
+    case "membership":
+      return "conflict";
+    case "not_leader":
+    case "no_quorum":
+    case "busy":
+    case "outcome_unknown":
+      return error.code;
+    default:
+      return "stopping";
+  }
+}

@@ -1,0 +1,102 @@
+import { messageOf, withTimeout } from "../../../base/mod.ts";
+import { Problem, type ProblemCode } from "../http/problem.ts";
+import type { MissingMembersJson } from "../http/schemas.ts";
+import type { LocalNode } from "../local_node.ts";
+import type { RemoteCall } from "./peers.ts";
+
+/** Longer than a member waits for its PostgreSQL, so that it can still say that this hangs. */
+const READ_TIMEOUT_MS = 4000;
+
+/** The answers of those members that gave one. */
+export interface GatheredAnswers<T> {
+  readonly answers: readonly { member_id: number; member: string; answer: T }[];
+  readonly missing: MissingMembersJson;
+}
+
+/** Something that an operator asks of a member, which may be this node. The asking node has checked the right. */
+export class Question<I, O> {
+  readonly #node: LocalNode;
+  readonly #answer: (input: I) => O | Promise<O>;
+  readonly #call: RemoteCall<I, O>;
+  readonly #timeoutMs: number;
+  /** Without an answer, the outcome of a change is unknown. */
+  readonly #silenceCode: ProblemCode;
+
+  constructor(
+    node: LocalNode,
+    name: string,
+    answer: (input: I) => O | Promise<O>,
+    { timeoutMs = READ_TIMEOUT_MS, isChange = false } = {},
+  ) {
+    this.#node = node;
+    this.#answer = answer;
+    this.#call = node.peers.define(name, answer);
+    this.#timeoutMs = timeoutMs;
+    this.#silenceCode = isChange ? "outcome_unknown" : "conflict";
+  }
+
+  /** @throws {Problem} One that names the member. */
+  async ask(id: number, input: I): Promise<O> {
+    const node = this.#node;
+    const timeoutMs = this.#timeoutMs;
+    const peer = node.otherMembers().find((one) => one.id === id);
+    if (!peer && id !== node.id) {
+      throw new Problem("not_found", `Node ${id} is not a member`);
+    }
+    try {
+      if (peer) return await this.#call(peer, input, { timeoutMs });
+      const answer = await withTimeout(Promise.resolve(this.#answer(input)), {
+        clock: node.clock,
+        timeoutMs,
+      });
+      if (answer !== null) return answer.value;
+      throw new Problem(
+        this.#silenceCode,
+        "It took too long; its disk may be stuck",
+      );
+    } catch (error) {
+      if (error instanceof Problem || !peer) throw refusalOf(id, error);
+      throw new Problem(
+        this.#silenceCode,
+        `Node ${id} does not answer at ${peer.address}: start pgraft there, or check the network (${
+          messageOf(error)
+        })`,
+      );
+    }
+  }
+
+  /** Asks members at the same time. One that fails, or is known to be lost, does not hide the others. */
+  async askEach(
+    members: readonly { readonly id: number; readonly name: string }[],
+    input: I,
+    isLost = (_id: number) => false,
+  ): Promise<GatheredAnswers<O>> {
+    const results = await Promise.all(members.map(async ({ id, name }) => {
+      const member = { member_id: id, member: name };
+      if (isLost(id)) return { ...member, why: `Node ${id} does not answer` };
+      return await this.ask(id, input).then(
+        (answer) => ({ ...member, answer }),
+        (error) => ({ ...member, why: messageOf(error) }),
+      );
+    }));
+    return {
+      answers: results.filter((one) => "answer" in one),
+      missing: results.filter((one) => "why" in one),
+    };
+  }
+}
+
+function refusalOf(id: number, error: unknown): Problem {
+  const code = error instanceof Problem ? error.code : "internal";
+  // This is about the two nodes, and not about the operator's right.
+  if (code === "forbidden") {
+    return new Problem(
+      "conflict",
+      `Node ${id} does not know this node as a member, and may be starting: try again`,
+    );
+  }
+  return new Problem(
+    code === "internal" ? "conflict" : code,
+    `Node ${id}: ${messageOf(error)}`,
+  );
+}

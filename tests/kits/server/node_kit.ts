@@ -1,0 +1,103 @@
+import { createMemoryLogStore, type RaftServer } from "../../../raft/mod.ts";
+import type { HttpTransport } from "../../../raft/transport/mod.ts";
+import { Node } from "../../../server/node.ts";
+import { loadConfiguration } from "../../../server/platform/config/load.ts";
+import { formatConfigProblem } from "../../../server/platform/config/origin.ts";
+import { openCredentials } from "../../../server/platform/http/credentials.ts";
+import {
+  type LocalNode,
+  NO_HOST,
+} from "../../../server/platform/local_node.ts";
+import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
+import type {
+  NodeMachine,
+  StatePart,
+} from "../../../server/platform/state/machine.ts";
+import { proposerOf } from "../../../server/platform/state/propose.ts";
+import type { BridgeContext } from "../../../server/sql/context.ts";
+
+const FLAGS = [
+  "--node-id=1",
+  "--node-name=node1",
+  "--node-data-dir=/nonexistent/pgraft",
+  "--cluster-name=test",
+  "--cluster-members=1@127.0.0.1:7400",
+  "--raft-listen=127.0.0.1:7400",
+  "--api-listen=127.0.0.1:7401",
+  "--postgresql-managed=false",
+];
+
+/** A witness with all its features and a log in memory. It has opened no file and no port, and hears no peer. */
+export async function idleNode(flags: readonly string[] = []): Promise<Node> {
+  const loaded = await loadConfiguration({
+    args: [
+      ...FLAGS.filter((flag) =>
+        !flags.some((one) => one.split("=")[0] === flag.split("=")[0])
+      ),
+      ...flags,
+    ],
+    env: {},
+    readFile: () => Promise.resolve(null),
+  });
+  if (!loaded.ok) {
+    throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
+  }
+  const { config } = loaded;
+  const credentials = await openCredentials(config);
+  const node = new Node({
+    config,
+    version: "1.2.3",
+    credentials,
+    host: NO_HOST,
+    store: createMemoryLogStore(),
+  }, null);
+  callPeersBy(node.local, () => Promise.reject(new Error("It stays alone")));
+  return node;
+}
+
+/** Replaces a node's peer port by a function that answers its calls. */
+export function callPeersBy(
+  { peers }: LocalNode,
+  call: HttpTransport["call"],
+): void {
+  const http: Partial<HttpTransport> = {
+    call,
+    send: () => {},
+    setPeers: () => {},
+    probe: () => {},
+    stats: () => new Map(),
+  };
+  Object.defineProperty(peers, "http", { value: http, configurable: true });
+}
+
+/** Makes a node run as a member of a Raft group that the test supplies. Returns its features. */
+export function runOn(
+  { local, sql }: Node,
+  raft: Partial<RaftServer>,
+): BridgeContext {
+  Object.assign(local, {
+    stage: "running",
+    raft,
+    internal: proposerOf(raft as RaftServer),
+  });
+  return sql.context;
+}
+
+/** Applies a command as the next entry, and returns its result. */
+export function applyTo<S, C, R>(
+  machine: NodeMachine,
+  part: StatePart<S, C, R>,
+  command: NoInfer<C>,
+): R {
+  const data = encodePartOperation({
+    part: part.id,
+    once: null,
+    data: part.commands.encode(command),
+  });
+  return part.results.decode(
+    machine.applyOperation(
+      { kind: "custom", data },
+      machine.getLastAppliedIndex() + 1,
+    ),
+  );
+}
