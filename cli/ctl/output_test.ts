@@ -1,4 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
+import { load, YAML11_SCHEMA } from "js-yaml";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { formatData, formatStreamItem } from "./output.ts";
 
@@ -14,16 +15,41 @@ Deno.test("YAML quotes each text that a reader could take for something else", (
   assertEquals(
     formatData("yaml", body),
     String.raw`mode: "off"
-lsn: "0/30"
+lsn: 0/30
 name: pg-1
 "on":
   - a: null
     b: []
   - - 1
     - "2"
-text: "a\n\u0085"
+text: "a\n\N"
 `,
   );
+});
+
+Deno.test("YAML reads back as the same data in versions 1.1 and 1.2", async () => {
+  const texts = [
+    "y",
+    "No",
+    "null",
+    "~",
+    "1_000",
+    "0o7",
+    "1e3",
+    "1:30",
+    "2027-01-31",
+    "0/1E5",
+    "",
+    " a",
+    "a: b",
+    "a\nb\n",
+  ];
+  const body = { texts, again: texts };
+  const yaml = await formatData("yaml", body);
+  assertEquals([load(yaml), load(yaml, { schema: YAML11_SCHEMA })], [
+    body,
+    body,
+  ]);
 });
 
 Deno.test("CSV has a row for each item of a list, and one row for anything else", () => {

@@ -80,7 +80,7 @@ async function sendWithPassword(
     );
   }
   // Imported lazily, so that other commands start faster.
-  const { createScramVerifier } = await import("../../pg/instance/logins.ts");
+  const { createScramVerifier } = await import("../../pg/protocol/scram.ts");
   const answer = await session.client.call(CATALOG_CHANGED_RESPONSE, {
     method: "POST",
     path,

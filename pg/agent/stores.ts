@@ -1,16 +1,13 @@
 import { join } from "node:path";
 import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { type Epoch, roleName, type SlotSettings } from "../cluster/mod.ts";
-import {
-  createScramVerifier,
-  type ReplicationLogin,
-  type UpstreamConnection,
-} from "../instance/mod.ts";
+import type { ReplicationLogin, UpstreamConnection } from "../instance/mod.ts";
 import {
   type DurableState,
   EMPTY_DURABLE_STATE,
   patchDurableState,
 } from "../policy/mod.ts";
+import { createScramVerifier } from "../protocol/mod.ts";
 import type { AgentContext } from "./ports.ts";
 
 const STATE_FILE = "agent.json";

@@ -1,4 +1,3 @@
-import { createHash, createHmac, pbkdf2Sync, randomBytes } from "node:crypto";
 import { join } from "node:path";
 import {
   pollUntil,
@@ -6,6 +5,7 @@ import {
   quoteLiteral,
   sendSignal,
 } from "../../base/mod.ts";
+import { createScramVerifier } from "../protocol/mod.ts";
 import {
   type DedicatedConnection,
   DEFAULT_QUERY_TIMEOUT_MS,
@@ -25,10 +25,6 @@ const LOOPBACK_FOR: Readonly<Record<string, string>> = {
 };
 /** The attributes of a disabled role. */
 const CLOSED = "NOLOGIN NOREPLICATION PASSWORD NULL";
-/** PostgreSQL's default iteration count. The passwords are random, so guessing is infeasible. */
-const ROUNDS = 4096;
-const SALT_BYTES = 16;
-const KEY_BYTES = 32;
 const TIMEOUT_MS = 60_000;
 
 /** An adopted database's search_path may include schemas that any user can write to. */
@@ -290,25 +286,6 @@ export function impersonatesMemberSql(group: string): string {
 export function revocableImpersonatorSql(group: string): string {
   return `backend_type = 'walsender' and ${impersonatesMemberSql(group)}
     and usesysid in (select oid from pg_catalog.pg_roles where not rolsuper)`;
-}
-
-/**
- * Creates a SCRAM verifier, which PostgreSQL accepts and stores in place of a password. It can check the password but
- * cannot be used to log in.
- *
- * @param password The password.
- * @returns Such as `SCRAM-SHA-256$4096:…$…:…`.
- */
-export function createScramVerifier(password: string): string {
-  const salt = randomBytes(SALT_BYTES);
-  const salted = pbkdf2Sync(password, salt, ROUNDS, KEY_BYTES, "sha256");
-  const keyOf = (name: string): Uint8Array =>
-    createHmac("sha256", salted).update(name).digest();
-  const stored = createHash("sha256").update(keyOf("Client Key")).digest();
-  const server = keyOf("Server Key");
-  return `SCRAM-SHA-256$${ROUNDS}:${salt.toBase64()}$${stored.toBase64()}:${
-    new Uint8Array(server).toBase64()
-  }`;
 }
 
 /** Statements may hold passwords, so none is logged. There are no standbys to wait for. */

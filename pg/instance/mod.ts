@@ -18,7 +18,6 @@ export * from "./initialize.ts";
 export * from "./inspect.ts";
 export * from "./instance.ts";
 export * from "./instance_context.ts";
-export * from "./logins.ts";
 export * from "./processes.ts";
 export * from "./promote.ts";
 export * from "./sessions.ts";

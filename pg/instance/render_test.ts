@@ -12,8 +12,8 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { createScramVerifier } from "../protocol/mod.ts";
 import { NO_CONTENT } from "./initialize.ts";
-import { createScramVerifier } from "./logins.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));

@@ -8,7 +8,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { connectPostgres } from "../../tests/kits/postgres/mod.ts";
-import { createScramVerifier } from "./logins.ts";
+import { createScramVerifier } from "../protocol/mod.ts";
 import type { ReplicationRoles } from "./types.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };

@@ -156,7 +156,7 @@ function readWord(
 export type HbaMatch = "yes" | "no" | "maybe";
 
 /** The user and database from the startup packet. */
-interface HbaLogin {
+export interface HbaLogin {
   readonly user: string;
   readonly database: string;
   /** Whether this is a physical replication connection, which has no database. */
@@ -218,11 +218,10 @@ function possibleOutcomes(
   const outcomes: RuleOutcome[] = [];
   for (const rule of rules) {
     const fit = allOf(
-      matchEncryption(rule, proxied),
-      matchLogin(rule, proxied.login),
+      matchConnection(rule, proxied),
       matchHbaAddress(rule.address, origin),
     );
-    if (fit === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
+    if (fit === "no") continue;
     outcomes.push(outcomeOf(rule, proxied.login));
     if (fit === "yes") return outcomes;
   }
@@ -298,11 +297,8 @@ function compareAddresses(
     { client: undefined, seen: undefined },
   ]]);
   for (const rule of rules) {
-    const isFor = allOf(
-      matchEncryption(rule, proxied),
-      matchLogin(rule, proxied.login),
-    );
-    if (isFor === "no" || isForOtherGuardedGroup(rule, proxied)) continue;
+    const isFor = matchConnection(rule, proxied);
+    if (isFor === "no") continue;
     const next = new Map<string, MatchPair>();
     const keep = (finding: MatchPair): void => {
       next.set(JSON.stringify(finding), finding);
@@ -420,25 +416,20 @@ function allOf(...fits: readonly HbaMatch[]): HbaMatch {
   return fits.includes("maybe") ? "maybe" : "yes";
 }
 
-function matchEncryption(
-  { type }: ParsedHbaRule,
-  { encryption }: ProxiedLogin,
-): HbaMatch {
-  const isTls = encryption === "tls";
-  const isGss = encryption === "gss";
-  const fits = type === "host" ||
-    (type === "hostssl" && isTls) || (type === "hostnossl" && !isTls) ||
-    (type === "hostgssenc" && isGss) || (type === "hostnogssenc" && !isGss);
-  return fits ? "yes" : "no";
-}
-
-function matchLogin(
-  { databases, users }: ParsedHbaRule,
-  login: HbaLogin,
-): HbaMatch {
+/** Matches all of a rule except its address. */
+function matchConnection(rule: ParsedHbaRule, proxied: ProxiedLogin): HbaMatch {
+  const { encryption, login } = proxied;
+  const types = [
+    "host",
+    encryption === "tls" ? "hostssl" : "hostnossl",
+    encryption === "gss" ? "hostgssenc" : "hostnogssenc",
+  ];
+  if (!types.includes(rule.type) || isForOtherGuardedGroup(rule, proxied)) {
+    return "no";
+  }
   return allOf(
-    anyOf(databases, (word) => matchDatabase(word, login)),
-    anyOf(users, (word) => matchUser(word, login)),
+    anyOf(rule.databases, (word) => matchDatabase(word, login)),
+    anyOf(rule.users, (word) => matchUser(word, login)),
   );
 }
 
@@ -466,11 +457,7 @@ function matchDatabase(
   if (keyword === "samerole" || keyword === "samegroup") {
     return user === database ? "yes" : "maybe";
   }
-  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
-    ? "maybe"
-    : text === database
-    ? "yes"
-    : "no";
+  return matchName(keyword, text, database);
 }
 
 function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
@@ -479,11 +466,7 @@ function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
   if (keyword.startsWith("+")) {
     return keyword.slice(1) === login.user ? "yes" : "maybe";
   }
-  return matchIncludedFile(keyword) === "maybe" || isPattern(text)
-    ? "maybe"
-    : text === login.user
-    ? "yes"
-    : "no";
+  return matchName(keyword, text, login.user);
 }
 
 /** `@file` refers to names in another file, which may match. */
@@ -491,9 +474,12 @@ function matchIncludedFile(keyword: string): HbaMatch {
   return keyword.startsWith("@") ? "maybe" : "no";
 }
 
-/** A regular expression from PostgreSQL 16 on, and a plain name before. */
-function isPattern(text: string): boolean {
-  return text.startsWith("/");
+/** A text with a leading slash is a regular expression from PostgreSQL 16 on, and a plain name before. */
+function matchName(keyword: string, text: string, name: string): HbaMatch {
+  if (text.startsWith("/") || matchIncludedFile(keyword) === "maybe") {
+    return "maybe";
+  }
+  return text === name ? "yes" : "no";
 }
 
 /** Checks whether an address matches a rule's address field. */
@@ -537,9 +523,9 @@ function namesRoleAndAddress(
   { users, address }: ParsedHbaRule,
   login: HbaLogin,
 ): boolean {
-  const isPlace = address.kind !== "all" &&
+  const restrictsAddress = address.kind !== "all" &&
     !(address.kind === "network" && address.mask.every((byte) => byte === 0));
-  return isPlace &&
+  return restrictsAddress &&
     users.some(({ text, isQuoted }) =>
       text === login.user && (isQuoted || text !== "all")
     );

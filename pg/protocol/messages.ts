@@ -1,3 +1,5 @@
+import { Buffer } from "node:buffer";
+
 /** Version 3.0 of PostgreSQL's protocol. */
 export const PG_PROTOCOL_VERSION = 196_608;
 /** The code of a first message that requests TLS. */
@@ -6,12 +8,35 @@ export const SSL_REQUEST = 80_877_103;
 export const GSS_REQUEST = 80_877_104;
 /** The code of a first message that cancels a query. */
 export const CANCEL_REQUEST = 80_877_102;
+/** PostgreSQL's limit for a startup packet. */
+export const MAX_STARTUP_BYTES = 10_000;
 
-const ENCODER = new TextEncoder();
+/** The codes of the server's authentication messages. */
+export const AUTHENTICATION_CODE = {
+  ok: 0,
+  password: 3,
+  md5: 5,
+  sasl: 10,
+  saslContinue: 11,
+  saslFinal: 12,
+} as const;
+
+/** ReadyForQuery, outside a transaction. */
+export const READY_FOR_QUERY: RawText = encodeRawMessage("Z", "I");
+
 const TEXT_OID = 25;
 
-/** The fields of an ErrorResponse. */
+/** Bytes as a string with one character for each. A session's texts pass through unchanged, in any client encoding. */
+export type RawText = string;
+
+export interface RawMessage {
+  /** Empty for a client's first message, which has no type. */
+  readonly type: string;
+  readonly body: RawText;
+}
+
 export interface ErrorFields {
+  /** `FATAL` ends the session. */
   readonly severity: "ERROR" | "FATAL";
   readonly sqlState: string;
   readonly message: string;
@@ -19,130 +44,173 @@ export interface ErrorFields {
   readonly hint?: string;
 }
 
-function framed(type: string, parts: readonly Uint8Array[]): Uint8Array {
-  const length = parts.reduce((sum, part) => sum + part.length, 4);
-  const bytes = new Uint8Array(length + 1);
-  bytes[0] = type.charCodeAt(0);
-  new DataView(bytes.buffer).setUint32(1, length);
-  let at = 5;
-  for (const part of parts) {
-    bytes.set(part, at);
-    at += part.length;
-  }
-  return bytes;
+export function rawTextOf(
+  bytes: Uint8Array,
+  from = 0,
+  to = bytes.length,
+): RawText {
+  return Buffer.from(bytes.buffer, bytes.byteOffset + from, to - from).toString(
+    "latin1",
+  );
 }
 
-function text(value: string): Uint8Array {
-  return ENCODER.encode(`${value.replaceAll("\0", "")}\0`);
+export function bytesOfRawText(text: RawText): Uint8Array {
+  return Buffer.from(text, "latin1");
 }
 
-function int32(value: number): Uint8Array {
-  const bytes = new Uint8Array(4);
-  new DataView(bytes.buffer).setInt32(0, value);
-  return bytes;
+/** Encodes a text as UTF-8. */
+export function encodeRawText(text: string): RawText {
+  return Buffer.from(text).toString("latin1");
 }
 
-function int16(value: number): Uint8Array {
-  const bytes = new Uint8Array(2);
-  new DataView(bytes.buffer).setInt16(0, value);
-  return bytes;
+/** Decodes a text for people, on the assumption that it is UTF-8. */
+export function decodeRawText(text: RawText): string {
+  return Buffer.from(text, "latin1").toString();
 }
 
-/** Encodes an authentication message. Code 0 without data is AuthenticationOk. */
+/** Encodes a big-endian integer. */
+export function rawInteger(value: number, size: 2 | 4 = 4): RawText {
+  return String.fromCharCode(
+    value >>> 24,
+    value >>> 16 & 255,
+    value >>> 8 & 255,
+    value & 255,
+  ).slice(-size);
+}
+
+/** Decodes a signed big-endian integer of four bytes. */
+export function rawIntegerAt(text: RawText, at = 0): number {
+  return text.charCodeAt(at) << 24 | text.charCodeAt(at + 1) << 16 |
+    text.charCodeAt(at + 2) << 8 | text.charCodeAt(at + 3);
+}
+
+/** Puts type and length before a body. */
+export function encodeRawMessage(type: string, body: RawText = ""): RawText {
+  return type + rawInteger(body.length + 4) + body;
+}
+
+/** Encodes the values of DataRow or Bind. */
+export function encodeValues(values: readonly (RawText | null)[]): RawText {
+  return rawInteger(values.length, 2) +
+    values.map((one) => rawInteger(one?.length ?? -1) + (one ?? "")).join("");
+}
+
+function cString(value: string): RawText {
+  return `${encodeRawText(value.replaceAll("\0", ""))}\0`;
+}
+
 export function encodeAuthentication(
-  code: number,
-  data?: Uint8Array,
-): Uint8Array {
-  return framed("R", data ? [int32(code), data] : [int32(code)]);
+  kind: keyof typeof AUTHENTICATION_CODE,
+  data: RawText = "",
+): RawText {
+  return encodeRawMessage("R", rawInteger(AUTHENTICATION_CODE[kind]) + data);
 }
 
 /** Encodes NegotiateProtocolVersion for version 3.0, with an empty option list. */
-export function negotiateVersion(): Uint8Array {
-  return framed("v", [int32(0), int32(0)]);
+export function negotiateVersion(): RawText {
+  return encodeRawMessage("v", rawInteger(0) + rawInteger(0));
 }
 
-/** Encodes ParameterStatus. */
-export function parameterStatus(name: string, value: string): Uint8Array {
-  return framed("S", [text(name), text(value)]);
+export function parameterStatus(name: string, value: string): RawText {
+  return encodeRawMessage("S", cString(name) + cString(value));
 }
 
-/** Encodes NotificationResponse. `payload` must be ASCII. */
-export function encodeNotification(
-  channel: string,
-  payload: string,
-): Uint8Array {
-  return framed("A", [int32(0), text(channel), text(payload)]);
-}
-
-/** Encodes ReadyForQuery. The status is always idle: the bridge has no transactions. */
-export function readyForQuery(): Uint8Array {
-  return framed("Z", [ENCODER.encode("I")]);
-}
-
-/** Encodes RowDescription. All columns have the type text. */
-export function rowDescription(names: readonly string[]): Uint8Array {
-  const columns = names.flatMap((name) => [
-    text(name),
-    int32(0),
-    int16(0),
-    int32(TEXT_OID),
-    int16(-1),
-    int32(-1),
-    int16(0),
-  ]);
-  return framed("T", [int16(names.length), ...columns]);
-}
-
-/** Encodes DataRow. */
-export function dataRow(values: readonly (string | null)[]): Uint8Array {
-  const cells = values.flatMap((value) => {
-    if (value === null) return [int32(-1)];
-    const bytes = ENCODER.encode(value);
-    return [int32(bytes.length), bytes];
-  });
-  return framed("D", [int16(values.length), ...cells]);
-}
-
-/** Encodes CommandComplete. */
-export function commandComplete(tag: string): Uint8Array {
-  return framed("C", [text(tag)]);
-}
-
-/** Encodes EmptyQueryResponse. */
-export function emptyQuery(): Uint8Array {
-  return framed("I", []);
-}
-
-/** Encodes ErrorResponse. The severity `FATAL` ends the session. */
-export function errorResponse(fields: ErrorFields): Uint8Array {
-  const given: [string, string | undefined][] = [
-    ["S", fields.severity],
-    ["V", fields.severity],
-    ["C", fields.sqlState],
-    ["M", fields.message],
-    ["D", fields.detail],
-    ["H", fields.hint],
-  ];
-  const parts = given.flatMap(([letter, value]) =>
-    value === undefined ? [] : [ENCODER.encode(letter), text(value)]
+/** `payload` must be ASCII. */
+export function encodeNotification(channel: string, payload: string): RawText {
+  return encodeRawMessage(
+    "A",
+    rawInteger(0) + cString(channel) + cString(payload),
   );
-  return framed("E", [...parts, new Uint8Array(1)]);
 }
 
-/** Joins messages into one write. */
-export function concatMessages(messages: readonly Uint8Array[]): Uint8Array {
-  const bytes = new Uint8Array(
-    messages.reduce((sum, message) => sum + message.length, 0),
+/** All columns have the type text. */
+export function rowDescription(names: readonly string[]): RawText {
+  // No table and column; the type, of variable size and without a modifier; the text format.
+  const column = `\0\0\0\0\0\0${rawInteger(TEXT_OID)}${rawInteger(-1, 2)}${
+    rawInteger(-1)
+  }\0\0`;
+  return encodeRawMessage(
+    "T",
+    rawInteger(names.length, 2) +
+      names.map((name) => cString(name) + column).join(""),
   );
-  let at = 0;
-  for (const message of messages) {
-    bytes.set(message, at);
-    at += message.length;
-  }
-  return bytes;
 }
 
-/** Encodes SSLRequest. Every postmaster answers it with one byte, whatever state it is in. */
+export function dataRow(values: readonly (string | null)[]): RawText {
+  return encodeRawMessage(
+    "D",
+    encodeValues(values.map((one) => one && encodeRawText(one))),
+  );
+}
+
+export function commandComplete(tag: string): RawText {
+  return encodeRawMessage("C", cString(tag));
+}
+
+export function errorResponse(
+  { severity, sqlState, message, detail, hint }: ErrorFields,
+): RawText {
+  const fields = Object.entries({
+    S: severity,
+    V: severity,
+    C: sqlState,
+    M: message,
+    D: detail,
+    H: hint,
+  })
+    .map(([letter, value]) =>
+      value === undefined ? "" : letter + cString(value)
+    );
+  return encodeRawMessage("E", `${fields.join("")}\0`);
+}
+
+/** Every postmaster answers it with one byte, whatever state it is in. */
 export function encodeSslRequest(): Uint8Array {
-  return concatMessages([int32(8), int32(SSL_REQUEST)]);
+  return bytesOfRawText(encodeRawMessage("", rawInteger(SSL_REQUEST)));
+}
+
+/** Splits a stream into messages. */
+export class MessageReader {
+  #buffer = new Uint8Array();
+  #start = 0;
+  #end = 0;
+
+  /** What has arrived beyond the last message. */
+  get unread(): RawText {
+    return rawTextOf(this.#buffer, this.#start, this.#end);
+  }
+
+  /** The buffer doubles, so that a message that arrives in many pieces is seldom copied. */
+  push(bytes: Uint8Array): void {
+    if (this.#end + bytes.length > this.#buffer.length) {
+      const unread = this.#buffer.subarray(this.#start, this.#end);
+      this.#reset(2 * unread.length + bytes.length);
+      this.push(unread);
+    }
+    this.#buffer.set(bytes, this.#end);
+    this.#end += bytes.length;
+  }
+
+  /** Returns the next message; null until it is complete. `check` must throw for a length below 4. */
+  take(check: (length: number) => void, isFirst = false): RawMessage | null {
+    const unread = this.#buffer.subarray(this.#start, this.#end);
+    const typeSize = isFirst ? 0 : 1;
+    if (unread.length < typeSize + 4) return null;
+    const length = rawIntegerAt(rawTextOf(unread, typeSize, typeSize + 4));
+    check(length);
+    const size = typeSize + length;
+    if (unread.length < size) return null;
+    this.#start += size;
+    // An idle connection keeps no buffer.
+    if (unread.length === size) this.#reset(0);
+    return {
+      type: rawTextOf(unread, 0, typeSize),
+      body: rawTextOf(unread, typeSize + 4, size),
+    };
+  }
+
+  #reset(size: number): void {
+    this.#buffer = new Uint8Array(size);
+    this.#start = this.#end = 0;
+  }
 }

@@ -1,7 +1,8 @@
 /**
- * PostgreSQL's wire protocol: the codes of a client's first message, and the messages of a server.
+ * PostgreSQL's protocol: its messages, SCRAM, and the rules of pg_hba.conf.
  *
  * @module
  */
 export * from "./hba.ts";
 export * from "./messages.ts";
+export * from "./scram.ts";

@@ -3,7 +3,7 @@ import { readdirSync } from "node:fs";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/origins.ts";
-import { sessionTree } from "./browser/session_tree.js";
+import { sessionTree } from "./browser/views.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
 

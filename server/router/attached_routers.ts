@@ -56,6 +56,11 @@ export interface SentRoutes extends ClusterDescription {
   readonly hba: readonly (readonly [number, string])[];
 }
 
+interface NumberedQuery {
+  readonly id: number;
+  readonly query: SessionQuery;
+}
+
 /** A node's answer. */
 export interface RouterUpdate {
   readonly version: string;
@@ -63,10 +68,7 @@ export interface RouterUpdate {
   readonly boot: string;
   readonly sequence: number;
   readonly routes: SentRoutes;
-  readonly queries: readonly {
-    readonly id: number;
-    readonly query: SessionQuery;
-  }[];
+  readonly queries: readonly NumberedQuery[];
 }
 
 /** How long a request stays open without news. */
@@ -80,7 +82,7 @@ const MAX_QUERIES = 1000;
 interface AttachedRouter {
   poll: RouterPoll;
   heardAtMs: number;
-  readonly queries: { readonly id: number; readonly query: SessionQuery }[];
+  readonly queries: NumberedQuery[];
   /** Ends the open request; null if there is none. */
   wake: (() => void) | null;
   /** The version of the routes with which that request came. */
@@ -97,8 +99,6 @@ function withoutSecrets(rules: string): string {
 
 /** The routers that run alone, as one node knows them. */
 export class AttachedRouters {
-  /** Gives them their routes and answers. */
-  readonly source: RouteSource;
   readonly #describe: () => ClusterDescription;
   readonly #clock: Clock;
   readonly #onReport: () => void;
@@ -108,15 +108,15 @@ export class AttachedRouters {
   #nextId = 1;
   #isStopped = false;
 
+  /** `source` gives them their routes and answers. */
   constructor(
-    source: RouteSource,
+    readonly source: RouteSource,
     { describe, clock, onReport }: {
       describe(): ClusterDescription;
       readonly clock: Clock;
       onReport(): void;
     },
   ) {
-    this.source = source;
     this.#describe = describe;
     this.#clock = clock;
     this.#onReport = onReport;

@@ -1,81 +1,65 @@
 import { assertEquals } from "@std/assert";
-import {
-  type CancelGate,
-  createCancelGate,
-  type HeldCancel,
-} from "./router.ts";
+import type { Clock } from "../../base/mod.ts";
+import type { HeldCancel } from "./loop/messages.ts";
+import { CancelGate } from "./router.ts";
 
 /** Who waits, in turn; null for no answer. */
 type Answers = readonly (readonly number[] | null)[];
 
-interface Trial {
-  readonly judge: CancelGate;
-  readonly verdicts: string[];
-  /** When the primary was asked. */
-  readonly asked: number[];
-}
-
-/** Time goes on only while the judge pauses. */
-function begin(answers: Answers, livesFor = Infinity): Trial {
-  const verdicts: string[] = [];
-  const asked: Trial["asked"] = [];
+/** Time goes on only while the gate pauses. `asked` has the times at which the primary was asked. */
+function begin(
+  answers: Answers,
+  livesFor = Infinity,
+): { gate: CancelGate; asked: number[] } {
+  const asked: number[] = [];
   let nowMs = 1000;
-  const judge = createCancelGate({
-    clock: {
-      nowMs: () => nowMs,
-      after: (ms, run) => {
-        nowMs += ms;
-        queueMicrotask(run);
-        return { cancel: () => {} };
-      },
+  const clock: Clock = {
+    nowMs: () => nowMs,
+    after: (ms, run) => {
+      nowMs += ms;
+      queueMicrotask(run);
+      return { cancel: () => {} };
     },
-    isLive: () => asked.length < livesFor,
-    syncWaiters: () => {
-      const answer = answers[asked.length] ?? null;
-      asked.push(nowMs);
-      return answer === null
-        ? Promise.reject(new Error("nobody answers"))
-        : Promise.resolve(new Set(answer));
-    },
-    settle: ({ pid }, verdict) => verdicts.push(`${pid} ${verdict}`),
+  };
+  const gate = new CancelGate(clock, () => asked.length < livesFor, () => {
+    const answer = answers[asked.length] ?? null;
+    asked.push(nowMs);
+    return answer === null
+      ? Promise.reject(new Error("nobody answers"))
+      : Promise.resolve(new Set(answer));
   });
-  return { judge, verdicts, asked };
+  return { gate, asked };
 }
 
 function cancelOf(pid: number): HeldCancel {
-  return { loop: 0, id: pid, member: 1, epoch: 7, pid };
+  return { kind: "held_cancel", member: 1, epoch: 7, pid };
 }
 
-async function judged(answers: Answers, livesFor?: number): Promise<string[]> {
-  const { judge, verdicts } = begin(answers, livesFor);
-  judge.add(cancelOf(5));
-  await judge.idle();
-  return verdicts;
+function verdictOf(answers: Answers, livesFor?: number): Promise<string> {
+  return begin(answers, livesFor).gate.decide(cancelOf(5));
 }
 
-Deno.test("a judge lets a request go whose statement does not wait", async () => {
-  assertEquals(await judged([[6]]), ["5 at_once"]);
+Deno.test("the cancel gate passes a request whose statement does not wait", async () => {
+  assertEquals(await verdictOf([[6]]), "at_once");
 });
 
-Deno.test("a judge holds a request until the wait is over", async () => {
-  assertEquals(await judged([[5], [5], []]), ["5 after_wait"]);
+Deno.test("the cancel gate holds a request until the wait is over", async () => {
+  assertEquals(await verdictOf([[5], [5], []]), "after_wait");
 });
 
-Deno.test("a judge holds a request while nobody can say", async () => {
-  assertEquals(await judged([null, null, []]), ["5 after_wait"]);
+Deno.test("the cancel gate holds a request while the primary does not answer", async () => {
+  assertEquals(await verdictOf([null, null, []]), "after_wait");
 });
 
-Deno.test("a judge drops a request when the epoch is over", async () => {
-  assertEquals(await judged([[5], [5]], 2), ["5 over"]);
+Deno.test("the cancel gate drops a request when the epoch is over", async () => {
+  assertEquals(await verdictOf([[5], [5]], 2), "over");
 });
 
-Deno.test("a judge asks once about all requests, and pauses before it asks again", async () => {
-  const { judge, verdicts, asked } = begin([[2], [2], [], []]);
-  const many = Array.from({ length: 1000 }, (_, at) => at);
-  for (const pid of many) judge.add(cancelOf(pid));
-  await judge.idle();
-  judge.add(cancelOf(2000));
-  await judge.idle();
+Deno.test("the cancel gate asks once about all requests, and pauses before it asks again", async () => {
+  const { gate, asked } = begin([[2], [2], [], []]);
+  await Promise.all(
+    Array.from({ length: 1000 }, (_, pid) => gate.decide(cancelOf(pid))),
+  );
+  await gate.decide(cancelOf(2000));
   assertEquals(asked, [1000, 1020, 1040, 1060]);
-  assertEquals(verdicts.length, 1001);
 });

@@ -11,18 +11,16 @@ import {
   plannedStopOf,
 } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type {
-  CancelLookupResult,
-  CancelRequest,
-  LoopQuestion,
-} from "./loop/messages.ts";
+import type { CancelLookupResult, LoopQuestion } from "./loop/messages.ts";
 import {
   computeRoutingTable,
   EMPTY_ROUTING_TABLE,
   hbaTextsOf,
+  type Routes,
 } from "./route_table.ts";
-import type { Routes, RouteSource } from "./router.ts";
-import { isProofOf } from "./scripts/scram.ts";
+import type { RouteSource } from "./router.ts";
+import { isProofOf } from "./scripts/log_in.ts";
+import type { CancelRequest } from "./wire/startup.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {

@@ -10,7 +10,7 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
     isTrusted: true,
     epoch: 7,
     why: "A reason",
-    sessions: [{ door: "read_write", member: 1, epoch: 7, count: unit }],
+    sessions: [{ portKind: "read_write", member: 1, epoch: 7, count: unit }],
     opening: unit,
     waiting: 2 * unit,
     cancels: 3 * unit,
@@ -51,8 +51,8 @@ Deno.test("mergeStats() adds up what loops did, and takes the longest of what th
     isDrained: false,
     isTrusted: false,
     sessions: [
-      { door: "read_write", member: 1, epoch: 7, count: 10 },
-      { door: "read_only", member: 1, epoch: 0, count: 2 },
+      { portKind: "read_write", member: 1, epoch: 7, count: 10 },
+      { portKind: "read_only", member: 1, epoch: 0, count: 2 },
     ],
   });
   assertEquals(mergeStats([one]), one);
@@ -61,8 +61,8 @@ Deno.test("mergeStats() adds up what loops did, and takes the longest of what th
     statsOf(11, {
       isTrusted: false,
       sessions: [
-        { door: "read_write", member: 1, epoch: 7, count: 11 },
-        { door: "read_only", member: 1, epoch: 0, count: 2 },
+        { portKind: "read_write", member: 1, epoch: 7, count: 11 },
+        { portKind: "read_only", member: 1, epoch: 0, count: 2 },
       ],
       longestWaitMs: 40,
       longestWaitEverMs: 50,

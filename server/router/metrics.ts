@@ -27,8 +27,8 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
     "pgraft_router_sessions",
     "Sessions by port, node and epoch; epoch 0 is a standby",
     ({ sessions }) =>
-      sessions.map(({ door, member, epoch, count }) => ({
-        labels: { port: door, node: `${member}`, epoch: `${epoch}` },
+      sessions.map(({ portKind, member, epoch, count }) => ({
+        labels: { port: portKind, node: `${member}`, epoch: `${epoch}` },
         value: count,
       })),
   ),
@@ -116,12 +116,7 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
   ),
 ];
 
-/**
- * Defines the router's metrics.
- *
- * @param registry The registry.
- * @param stats Returns the router's statistics; null if there is no router.
- */
+/** `stats` returns null where there is no router. */
 export function defineRouterMetrics(
   registry: MetricRegistry,
   stats: () => RouterStats | null,

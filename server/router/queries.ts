@@ -1,4 +1,3 @@
-import { Buffer } from "node:buffer";
 import {
   type Clock,
   formatLsn,
@@ -8,11 +7,13 @@ import {
   pollUntil,
 } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
+import { encodeRawText } from "../../pg/protocol/mod.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 import {
   DATABASE_FACTS,
   databaseFactsOf,
+  type DatabaseMoveFacts,
   hasUnloggedSequence,
   UNUSED_SEQUENCES,
 } from "./scripts/database_facts.ts";
@@ -34,7 +35,7 @@ select case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_repl
   else pg_catalog.pg_current_wal_flush_lsn() end::pg_catalog.text as lsn, pg_catalog.pg_is_in_recovery() as "isStandby"`;
 
 function ask<T>(
-  instance: Pick<Instance, "query">,
+  instance: Instance,
   text: string,
   ...params: string[]
 ): Promise<T[]> {
@@ -46,7 +47,7 @@ function ask<T>(
 
 /** Returns a role's stored password; null if it has none. */
 export async function queryPasswordVerifier(
-  instance: Pick<Instance, "query">,
+  instance: Instance,
   user: string,
 ): Promise<string | null> {
   const [row] = await ask<{ verifier: string | null }>(
@@ -59,7 +60,7 @@ export async function queryPasswordVerifier(
 
 /** Returns how far a standby has replayed, or a primary has flushed. */
 export async function queryWalPosition(
-  instance: Pick<Instance, "query">,
+  instance: Instance,
 ): Promise<{ readonly lsn: Lsn; readonly isStandby: boolean }> {
   const [row] = await ask<{ lsn: string; isStandby: boolean }>(
     instance,
@@ -73,7 +74,7 @@ export async function queryWalPosition(
 
 /** Waits a moment for a position, and returns the one that the server has then. */
 export async function awaitWalPosition(
-  instance: Pick<Instance, "query">,
+  instance: Instance,
   { lsn, major, clock }: {
     readonly lsn: Lsn;
     readonly major: number;
@@ -110,7 +111,7 @@ const DATABASES =
 
 /** Examines the databases of a primary in the order of their names, beginning at `from`. */
 export async function queryMoveRisks(
-  instance: Pick<Instance, "open" | "query">,
+  instance: Instance,
   clock: Clock,
   from: string,
 ): Promise<MoveRisks> {
@@ -171,9 +172,9 @@ export async function queryMoveRisks(
 }
 
 async function queryFacts(
-  instance: Pick<Instance, "open">,
+  instance: Instance,
   database: string,
-): Promise<ReturnType<typeof databaseFactsOf>> {
+): Promise<DatabaseMoveFacts> {
   const settings = {
     standard_conforming_strings: "on",
     jit: "off",
@@ -193,9 +194,7 @@ async function queryFacts(
         RISKS_TIMEOUT_MS,
       ))
         .map((row) =>
-          Object.values(row).map((one) =>
-            Buffer.from(one ?? "").toString("latin1")
-          )
+          Object.values(row).map((one) => encodeRawText(one ?? ""))
         );
     const rows = await ask(DATABASE_FACTS);
     const more = hasUnloggedSequence(rows)

@@ -19,8 +19,8 @@ import type {
   SessionAnswer,
   SessionQuery,
 } from "./loop/messages.ts";
-import { EMPTY_ROUTING_TABLE } from "./route_table.ts";
-import type { Routes, RouteSource } from "./router.ts";
+import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
+import type { RouteSource } from "./router.ts";
 
 /** Options of {@linkcode RemoteRoutes}. */
 interface RemoteRoutesOptions {
@@ -87,7 +87,8 @@ export class RemoteRoutes implements RouteSource {
   }
 
   async confirm(): Promise<void> {
-    await this.#exchange(this.#requireFollowed(), { confirm: true });
+    if (!this.#followed) throw new Error("No node answers");
+    await this.#exchange(this.#followed, { confirm: true });
   }
 
   async answer(question: LoopQuestion): Promise<string | null> {
@@ -119,11 +120,6 @@ export class RemoteRoutes implements RouteSource {
     this.#isStopped = true;
     for (const { stopping } of this.#links.values()) stopping.abort();
     await this.#tasks.settled();
-  }
-
-  #requireFollowed(): NodeLink {
-    if (this.#followed) return this.#followed;
-    throw new Error("No node answers");
   }
 
   #link(url: string): void {

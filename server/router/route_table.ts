@@ -76,6 +76,12 @@ export interface RoutingTable {
   readonly lastResort: RoutingTarget | null;
 }
 
+/** A routing table, and the pg_hba rules that it names by version. */
+export interface Routes {
+  readonly table: RoutingTable;
+  readonly hba: ReadonlyMap<number, string>;
+}
+
 /** A planned stop, and what the routers do about it. */
 interface RoutedStop extends PlannedStop {
   readonly isPrepared: boolean;
@@ -120,11 +126,6 @@ export interface RoutingSettings {
 /**
  * Computes the routing table. Only the replicated state decides which sessions continue: an attempt on the next epoch
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions.
- *
- * @param state The replicated state.
- * @param seen The agents' latest reports.
- * @param rules The routing settings.
- * @returns The table.
  */
 export function computeRoutingTable(
   state: ClusterState,
@@ -283,9 +284,6 @@ type MemberHbaVersions = Readonly<Record<MemberId, readonly number[]>>;
 /**
  * Finds the rules that a client must pass on each member: the set that the member has reported, and the newest set,
  * which it may load at any moment. A member is left out while this node does not know the version that it reported.
- *
- * @param state The replicated state.
- * @param seen The agents' last reports.
  */
 export function hbaVersionsOf(
   state: ClusterState,

@@ -5,7 +5,6 @@ import {
   createTasks,
   every,
   type HostPort,
-  invariant,
   messageOf,
   pause,
   present,
@@ -14,29 +13,31 @@ import {
 import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
-import type {
-  CancelLookupResult,
-  CancelRequest,
-  CancelVerdict,
-  ListeningPorts,
-  LoopQuestion,
-  LoopSettings,
-  RouteLease,
-  RouterStats,
-  SessionAnswer,
-  SessionQuery,
-  StopProgress,
-} from "./loop/messages.ts";
-import type { RouterCertificates } from "./loop/tls_sockets.ts";
-import { EMPTY_ROUTING_TABLE, type RoutingTable } from "./route_table.ts";
 import {
-  startThreadPool,
-  type ThreadPool,
-  type ThreadPoolEvent,
-} from "./thread_pool.ts";
+  type CancelLookupResult,
+  type CancelVerdict,
+  type HeldCancel,
+  type ListeningPorts,
+  type LoopQuestion,
+  type LoopRequest,
+  type LoopSettings,
+  mergeSessionAnswers,
+  type RouterSettings,
+  type RouterStats,
+  type SessionAnswer,
+  type SessionQuery,
+  type StopProgress,
+  type ThreadEvent,
+} from "./loop/messages.ts";
+import type { RouterCertificates } from "./loop/openssl.ts";
+import {
+  EMPTY_ROUTING_TABLE,
+  type Routes,
+  type RoutingTable,
+} from "./route_table.ts";
+import { mergeProgress, mergeStats, ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
 const REFRESHES_PER_TIMEOUT = 4;
@@ -52,22 +53,15 @@ const MAX_DEFAULT_THREADS = 8;
 const RESTART_MS = 1000;
 /** The maximum number of concurrent requests to the loops. */
 const MAX_REQUESTS = 1000;
-const NO_PROGRESS: StopProgress = { stop: null, stage: "held" };
 
 const LOG = logger("router");
-/** The minimum interval between queries. Clients can send any number of requests, so all held ones share a query. */
+/** Clients can send any number of cancel requests, so all held ones share a query, and queries are this far apart. */
 const QUERY_INTERVAL_MS = 20;
-const CHECK_MS = 5000;
+const CERTIFICATE_CHECK_MS = 5000;
 /** How long a resolved address is cached. */
-const MAX_AGE_MS = 5000;
-/** The cache size. A cluster has far fewer members. */
-const MAX_NAMES = 1000;
-
-/** A routing table, and the pg_hba rules that it names by version. */
-export interface Routes {
-  readonly table: RoutingTable;
-  readonly hba: ReadonlyMap<number, string>;
-}
+const ADDRESS_TTL_MS = 5000;
+/** The size of that cache. A cluster has far fewer members. */
+const MAX_HOSTS = 1000;
 
 /** What a router knows of its cluster: through its own node, or through the API of any. */
 export interface RouteSource {
@@ -80,10 +74,7 @@ export interface RouteSource {
 
 /** Options of {@linkcode Router.start}. */
 export interface RouterOptions {
-  readonly settings: Omit<
-    NodeConfig["router"],
-    "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader"
-  >;
+  readonly settings: RouterSettings;
   /** The router's certificate and the authority of PostgreSQL's; null without TLS. */
   readonly certificates: RouterCertificates | null;
   /** The servers' client authentication rules. */
@@ -95,50 +86,45 @@ export interface RouterOptions {
   onReport(): void;
 }
 
-type LoopReply = Extract<ThreadPoolEvent, { kind: "stats" | "result" }>;
-
 /** Keeps the threads that relay sessions supplied with routes, and answers their questions. */
 export class Router {
   readonly #options: RouterOptions;
   readonly #settings: LoopSettings;
-  readonly #resolver: HostResolver;
+  readonly #addresses = new Map<
+    string,
+    { address: string | null; askedAtMs: number; isAsking: boolean }
+  >();
   readonly #cancelGate: CancelGate;
   readonly #stopping = new AbortController();
   /** The answers that are under way, and the watch of the certificates. */
   readonly #tasks = createTasks();
-  readonly #requests = new Map<number, (reply: LoopReply) => void>();
+  readonly #requests = new Map<number, (reply: unknown) => void>();
+  /** How far each loop has come before a planned stop. */
+  readonly #progress = new Map<number, StopProgress>();
   #pool: ThreadPool | null = null;
   #ports: ListeningPorts = { read_write: null, read_only: null };
   #table = EMPTY_ROUTING_TABLE;
   #sentTable = "";
-  #lease: RouteLease = { untilMs: -Infinity, renewMs: -Infinity };
+  #renewLeaseMs = -Infinity;
   #isLeaseWanted = false;
   #confirming: Promise<void> | null = null;
   #isDrained = false;
   #hasCertificates = false;
-  #progress = NO_PROGRESS;
   #lastStats: RouterStats | null = null;
-  #sequence = 0;
+  #nextId = 1;
 
   private constructor(options: RouterOptions, settings: LoopSettings) {
     const { clock, source } = options;
     this.#options = options;
     this.#settings = settings;
-    this.#resolver = createHostResolver(
-      () => clock.nowMs(),
-      () => this.refreshRoutes(),
-    );
-    this.#cancelGate = createCancelGate({
+    this.#cancelGate = new CancelGate(
       clock,
-      isLive: (epoch) =>
-        !this.#stopping.signal.aborted && this.#table.epoch === epoch,
-      syncWaiters: async (member) => {
+      (epoch) => !this.#stopping.signal.aborted && this.#table.epoch === epoch,
+      async (member) => {
         const pids = await source.answer({ kind: "sync_waiters", member });
         return new Set(present(pids, "an answer").split(",").map(Number));
       },
-      settle: ({ loop, id }, verdict) =>
-        this.#pool?.sendTo(loop, { kind: "cancel", id, verdict }),
-    });
+    );
   }
 
   /**
@@ -162,15 +148,8 @@ export class Router {
     router.#hasCertificates = certificates !== null &&
       await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
-    const { signal } = router.#stopping;
-    const onChange = (): void => {
-      router.#hasCertificates = true;
-      router.#sendCertificates();
-    };
     if (certificates) {
-      router.#tasks.own(
-        watchCertificates(certificates, { clock, signal, onChange }),
-      );
+      router.#tasks.own(router.#watchCertificates(certificates));
     }
     // An agent's silence causes no event, so poll.
     const timer = every(
@@ -181,7 +160,7 @@ export class Router {
         if (router.#isLeaseWanted) void router.#confirm();
       },
     );
-    signal.addEventListener("abort", timer.cancel);
+    router.#stopping.signal.addEventListener("abort", timer.cancel);
     return router;
   }
 
@@ -194,7 +173,7 @@ export class Router {
   refreshRoutes(): void {
     if (!this.#pool) return;
     const { table, hba } = this.#options.source.routes();
-    this.#table = resolveHosts(table, this.#resolver);
+    this.#table = resolveHosts(table, (host) => this.#addressOf(host));
     const text = JSON.stringify(this.#table);
     if (text === this.#sentTable) return;
     this.#sentTable = text;
@@ -203,7 +182,7 @@ export class Router {
 
   /** Collects current statistics. */
   async stats(): Promise<RouterStats> {
-    if (this.#pool && this.#pool.nowMs() >= this.#lease.renewMs) {
+    if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) {
       await this.#confirm();
     }
     return await this.#collectStats();
@@ -216,24 +195,27 @@ export class Router {
 
   /** Asks all loops about their sessions. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
-    const reply = await this.#request({ kind: "query", query });
-    invariant(reply.kind === "result", "a query has a result");
-    return reply.result;
+    return mergeSessionAnswers(await this.#request(query));
   }
 
   /** How far the router has come before a planned stop; null once it has stopped. */
   report(): RouterReport | null {
     const { quietTimeoutMs, holdTimeoutMs } = this.#settings;
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
-    return this.#stopping.signal.aborted
-      ? null
-      : { ...this.#progress, patienceMs };
+    if (this.#stopping.signal.aborted) return null;
+    const parts = [...this.#progress.values()];
+    return {
+      ...parts.length > 0
+        ? mergeProgress(parts)
+        : { stop: null, stage: "held" },
+      patienceMs,
+    };
   }
 
   /** Stops or resumes accepting sessions. Established sessions continue. */
   setDrained(isDrained: boolean): Promise<RouterStats> {
     this.#isDrained = isDrained;
-    this.#pool?.send({ kind: "drain", isDrained });
+    this.#pool?.sendTo(0, { kind: "drain", isDrained });
     LOG.info(
       isDrained
         ? "The router is drained and accepts no new sessions"
@@ -247,28 +229,27 @@ export class Router {
     this.#stopping.abort();
     await this.#pool?.stop();
     await this.#confirming;
-    await this.#cancelGate.idle();
     await this.#tasks.settled();
   }
 
   async #startThreads(): Promise<void> {
-    const pool = await startThreadPool(
+    const pool: ThreadPool = new ThreadPool(
       this.#settings,
-      (event, loop) => this.#handle(event, loop),
+      (event, loop) => this.#handle(pool, event, loop),
     );
+    const ports = this.#ports = await pool.start();
     this.#pool = pool;
-    this.#ports = pool.ports;
     this.#sentTable = "";
     LOG.info("The router listens", {
-      readWrite: pool.ports.read_write,
-      readOnly: pool.ports.read_only,
+      readWrite: ports.read_write,
+      readOnly: ports.read_only,
     });
-    pool.send({ kind: "drain", isDrained: this.#isDrained });
+    pool.sendTo(0, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();
     this.refreshRoutes();
     void pool.ended.then((why) => {
       this.#pool = null;
-      this.#progress = NO_PROGRESS;
+      this.#progress.clear();
       if (this.#stopping.signal.aborted) return;
       LOG.error("The router stopped unexpectedly and is restarting", {
         reason: why,
@@ -316,103 +297,129 @@ export class Router {
       return;
     }
     this.#isLeaseWanted = false;
-    this.#lease = {
-      untilMs: startedMs + electionTimeoutMs,
-      renewMs: startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT,
-    };
+    this.#renewLeaseMs = startedMs +
+      electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT;
     this.refreshRoutes();
-    pool.send({ kind: "lease", ...this.#lease });
+    pool.send({
+      kind: "lease",
+      untilMs: startedMs + electionTimeoutMs,
+      renewMs: this.#renewLeaseMs,
+    });
   }
 
-  #handle(event: ThreadPoolEvent, loop: number): void {
-    const pool = this.#pool;
+  #handle(pool: ThreadPool, event: ThreadEvent, loop: number): void {
     switch (event.kind) {
-      case "stats":
-      case "result":
-        return this.#requests.get(event.sequence)?.(event);
-      case "wanted":
+      case "reply":
+        return this.#requests.get(event.id)?.(event.reply);
+      case "renew_lease":
         this.#isLeaseWanted = true;
         return void this.#confirm();
       case "progress":
-        this.#progress = event.progress;
+        this.#progress.set(loop, event.progress);
         return this.#options.onReport();
       case "question":
         return this.#tasks.own(
-          this.#options.source.answer(event.question).then((answer) =>
-            pool?.sendTo(loop, { kind: "answer", id: event.id, answer })
-          ),
-        );
-      case "seek":
-        return this.#tasks.own(
-          this.#seek(event).then(({ isTaken, members }) =>
-            pool?.sendTo(loop, {
-              kind: "sought",
-              id: event.id,
-              isTaken,
-              members,
-            })
+          this.#answer(event.question).then((answer) =>
+            pool.sendTo(loop, { kind: "answer", id: event.id, answer })
           ),
         );
       case "log":
-        return LOG[event.level](event.message, { ...event.fields });
-      case "cancel": {
-        const { id, pid, target: { member, epoch } } = event;
-        return this.#cancelGate.add({ loop, id, member, epoch, pid });
-      }
+        return LOG[event.level](event.message, event.fields);
     }
   }
 
-  /** Hands a cancel request to this router's loops, and then to the other routers. */
-  async #seek({ pid, key }: CancelRequest): Promise<CancelLookupResult> {
-    const request = { kind: "cancel", pid, key } as const;
-    // Only a loop that holds the request for a commit takes that long.
-    const own = await this.query(request).catch(() => ({
+  async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
+    const { source } = this.#options;
+    if (question.kind === "held_cancel") {
+      return await this.#cancelGate.decide(question);
+    }
+    if (question.kind !== "cancel") return await source.answer(question);
+    // A cancel request goes to this router's loops, and then to the other routers. Only a loop that holds it for a
+    // commit lets the query time out.
+    const own = await this.query(question).catch(() => ({
       isTaken: true,
       members: [],
     }));
-    if (own.isTaken) return own;
-    const answer = await this.#options.source.answer(request);
-    const others: CancelLookupResult = answer === null
+    const answer = own.isTaken ? null : await source.answer(question);
+    const { isTaken, members }: CancelLookupResult = answer === null
       ? own
       : JSON.parse(answer);
-    return { ...others, members: [...own.members, ...others.members] };
+    return JSON.stringify({ isTaken, members: [...own.members, ...members] });
   }
 
   async #collectStats(): Promise<RouterStats> {
-    const reply = await this.#request({ kind: "stats" });
-    invariant(reply.kind === "stats", "the loops answer with statistics");
-    return this.#lastStats = reply.stats;
+    return this.#lastStats = mergeStats(await this.#request({ kind: "stats" }));
   }
 
-  async #request(
-    command: { kind: "stats" } | { kind: "query"; query: SessionQuery },
-  ): Promise<LoopReply> {
+  /** Returns the replies of all loops. */
+  async #request<T>(request: LoopRequest): Promise<T[]> {
     if (!this.#pool || this.#requests.size >= MAX_REQUESTS) {
       throw new Error("The router is restarting or overloaded; try again");
     }
-    const { promise, resolve } = Promise.withResolvers<LoopReply>();
-    const sequence = ++this.#sequence;
-    this.#requests.set(sequence, resolve);
-    this.#pool.send({ ...command, sequence });
-    const limits = {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const [id, expected] = [this.#nextId++, this.#pool.size];
+    const replies: T[] = [];
+    this.#requests.set(id, (reply) => {
+      if (replies.push(reply as T) === expected) resolve();
+    });
+    this.#pool.send({ kind: "request", id, request });
+    await withTimeout(promise, {
       clock: this.#options.clock,
       timeoutMs: ANSWER_TIMEOUT_MS,
       signal: this.#stopping.signal,
-    };
-    const reply = await withTimeout(promise, limits);
-    this.#requests.delete(sequence);
-    if (reply === null) throw new Error("The router does not answer");
-    return reply.value;
+    });
+    this.#requests.delete(id);
+    if (replies.length < expected) {
+      throw new Error("The router does not answer");
+    }
+    return replies;
+  }
+
+  /** Files that can't be used are passed over: the agent reports them, and PostgreSQL keeps the former ones too. */
+  async #watchCertificates(files: RouterCertificates): Promise<void> {
+    const { signal } = this.#stopping;
+    for (
+      let known = "";
+      !signal.aborted;
+      await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)
+    ) {
+      const found = await readTls(files).then(JSON.stringify, () => known);
+      if (found === known) continue;
+      known = found;
+      this.#hasCertificates = true;
+      this.#sendCertificates();
+    }
+  }
+
+  /** Returns the cached address of a host, and resolves it in the background; null until a lookup has succeeded. */
+  #addressOf(host: string): string | null {
+    if (isIP(host) !== 0) return host;
+    const known = this.#addresses.get(host) ??
+      { address: null, askedAtMs: -Infinity, isAsking: false };
+    if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
+    const nowMs = this.#options.clock.nowMs();
+    if (known.isAsking || nowMs - known.askedAtMs < ADDRESS_TTL_MS) {
+      return known.address;
+    }
+    known.isAsking = true;
+    known.askedAtMs = nowMs;
+    // After a failure the last known address stays.
+    lookup(host).then(({ address }) => {
+      if (address === known.address) return;
+      known.address = address;
+      this.refreshRoutes();
+    }).catch(() => {}).finally(() => known.isAsking = false);
+    return known.address;
   }
 }
 
 /** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
 function resolveHosts(
   routes: RoutingTable,
-  resolver: HostResolver,
+  addressOf: (host: string) => string | null,
 ): RoutingTable {
   const resolve = <T extends HostPort>(target: T | null): T | null => {
-    const host = target && resolver.addressOf(target.host);
+    const host = target && addressOf(target.host);
     return target && host ? { ...target, host } : null;
   };
   const primary = resolve(routes.primary);
@@ -429,177 +436,69 @@ function resolveHosts(
   };
 }
 
-async function addressFor(place: HostPort | null): Promise<HostPort | null> {
-  if (place === null || isIP(place.host) !== 0) return place;
-  const { address } = await lookup(place.host);
-  return { host: address, port: place.port };
-}
-
-/** A cancel request that a loop holds until it knows whether the backend waits for standbys. */
-export interface HeldCancel {
-  /** The index of the loop that holds the request. `id` is unique within that loop. */
-  readonly loop: number;
-  readonly id: number;
-  /** The primary that runs the target session. */
-  readonly member: MemberId;
-  readonly epoch: Epoch;
-  /** The pid of the session's backend. */
-  readonly pid: number;
-}
-
-/** The dependencies of {@linkcode createCancelGate}. */
-interface CancelGateOptions {
-  readonly clock: Clock;
-  /** Whether an epoch is still open. */
-  isLive(epoch: Epoch): boolean;
-  /** Returns the backends of a primary that wait for synchronous replication. */
-  syncWaiters(
-    member: MemberId,
-  ): Promise<ReadonlySet<number>>;
-  /** Receives the verdict on a request. */
-  settle(request: HeldCancel, verdict: CancelVerdict): void;
-}
-
-/** Decides when cancel requests may be forwarded to the primary. */
-export interface CancelGate {
-  /** Queues a request. Its verdict follows later. */
-  add(request: HeldCancel): void;
-  /** Resolves when no request is held. That happens soon after the open epoch ends. */
-  idle(): Promise<void>;
+async function addressFor(listen: HostPort | null): Promise<HostPort | null> {
+  if (listen === null || isIP(listen.host) !== 0) return listen;
+  return { ...listen, host: (await lookup(listen.host)).address };
 }
 
 /**
  * Holds cancel requests back while their backends wait for standbys. PostgreSQL would end the wait and report success
  * for a commit that no standby has (T1). A failed query counts as waiting.
- *
- * @param options The dependencies.
  */
-export function createCancelGate(options: CancelGateOptions): CancelGate {
-  const { clock } = options;
-  /** Each request, and whether it was held because its statement waited. */
-  const held = new Map<HeldCancel, boolean>();
-  let running: Promise<void> | null = null;
-  let askedMs = -Infinity;
+export class CancelGate {
+  readonly #clock: Clock;
+  readonly #isOpen: (epoch: Epoch) => boolean;
+  readonly #syncWaiters: (primary: MemberId) => Promise<ReadonlySet<number>>;
+  readonly #held = new Set<
+    HeldCancel & { hasWaited: boolean; resolve(verdict: CancelVerdict): void }
+  >();
+  #askedMs = -Infinity;
 
-  async function run(): Promise<void> {
-    while (held.size > 0) {
-      const pauseMs = askedMs + QUERY_INTERVAL_MS - clock.nowMs();
-      if (pauseMs > 0) {
-        await pause(clock, pauseMs);
-      }
-      askedMs = clock.nowMs();
-      await checkHeldCancels(options, held);
-    }
+  constructor(
+    clock: Clock,
+    isOpen: (epoch: Epoch) => boolean,
+    syncWaiters: (primary: MemberId) => Promise<ReadonlySet<number>>,
+  ) {
+    this.#clock = clock;
+    this.#isOpen = isOpen;
+    this.#syncWaiters = syncWaiters;
   }
 
-  function begin(): void {
-    running ??= run().finally(() => {
-      running = null;
-      if (held.size > 0) begin();
+  /** Resolves soon after the request's epoch has ended, at the latest. */
+  decide(request: HeldCancel): Promise<CancelVerdict> {
+    return new Promise((resolve) => {
+      this.#held.add({ ...request, hasWaited: false, resolve });
+      if (this.#held.size === 1) void this.#run();
     });
   }
 
-  return {
-    add: (request) => {
-      held.set(request, false);
-      begin();
-    },
-    idle: async () => {
-      while (running) await running;
-    },
-  };
-}
-
-async function checkHeldCancels(
-  { isLive, syncWaiters, settle }: CancelGateOptions,
-  held: Map<HeldCancel, boolean>,
-): Promise<void> {
-  const end = (request: HeldCancel, verdict: CancelVerdict): void => {
-    held.delete(request);
-    settle(request, verdict);
-  };
-  const asked: HeldCancel[] = [];
-  for (const request of [...held.keys()]) {
-    if (isLive(request.epoch)) asked.push(request);
-    else end(request, "over");
-  }
-  // Only one epoch is open, so all requests target the same primary.
-  const [first] = asked;
-  if (!first) return;
-  const waiters = await syncWaiters(first.member).catch(() => null);
-  for (const request of asked) {
-    if (waiters === null || waiters.has(request.pid)) held.set(request, true);
-    else end(request, held.get(request) ? "after_wait" : "at_once");
-  }
-}
-
-/**
- * Calls `onChange` for PostgreSQL's certificates, and again whenever they are renewed. Files that can't be used are
- * passed over: the agent reports them, and PostgreSQL keeps the former ones too.
- */
-async function watchCertificates(
-  files: RouterCertificates,
-  { clock, signal, onChange }: {
-    readonly clock: Clock;
-    readonly signal: AbortSignal;
-    readonly onChange: () => void;
-  },
-): Promise<void> {
-  for (let known = ""; !signal.aborted; await pause(clock, CHECK_MS, signal)) {
-    const found = await readTls(files).then(JSON.stringify, () => known);
-    if (found !== known) onChange();
-    known = found;
-  }
-}
-
-interface CachedHost {
-  address: string | null;
-  askedAtMs: number;
-  isAsking: boolean;
-}
-
-/** Resolves host names in the background. */
-interface HostResolver {
-  /** Returns the cached address of a host; null until the first lookup succeeds. */
-  addressOf(host: string): string | null;
-}
-
-/**
- * Creates a caching host resolver.
- *
- * @param nowMs The time source.
- * @param onChange Called when an address changes.
- */
-function createHostResolver(
-  nowMs: () => number,
-  onChange: () => void,
-): HostResolver {
-  const all = new Map<string, CachedHost>();
-
-  async function ask(host: string, known: CachedHost): Promise<void> {
-    known.isAsking = true;
-    known.askedAtMs = nowMs();
-    try {
-      const { address } = await lookup(host);
-      const isNew = address !== known.address;
-      known.address = address;
-      if (isNew) onChange();
-    } catch {
-      // Keep the last known address.
-    } finally {
-      known.isAsking = false;
+  /** Runs exactly while requests are held. */
+  async #run(): Promise<void> {
+    const [clock, held] = [this.#clock, this.#held];
+    while (held.size > 0) {
+      const pauseMs = this.#askedMs + QUERY_INTERVAL_MS - clock.nowMs();
+      if (pauseMs > 0) await pause(clock, pauseMs);
+      this.#askedMs = clock.nowMs();
+      const all = [...held];
+      const live = new Set(all.filter(({ epoch }) => this.#isOpen(epoch)));
+      // Only one epoch is open, so all live requests are for the same primary.
+      const [first] = live;
+      const waiters = first &&
+        await this.#syncWaiters(first.member).catch(() => null);
+      for (const request of all) {
+        if (live.has(request) && (!waiters || waiters.has(request.pid))) {
+          request.hasWaited = true;
+        } else {
+          held.delete(request);
+          request.resolve(
+            !live.has(request)
+              ? "over"
+              : request.hasWaited
+              ? "after_wait"
+              : "at_once",
+          );
+        }
+      }
     }
   }
-
-  return {
-    addressOf(host): string | null {
-      if (isIP(host) !== 0) return host;
-      const known = all.get(host) ??
-        { address: null, askedAtMs: -Infinity, isAsking: false };
-      if (all.size < MAX_NAMES) all.set(host, known);
-      const isOld = nowMs() - known.askedAtMs >= MAX_AGE_MS;
-      if (isOld && !known.isAsking) void ask(host, known);
-      return known.address;
-    },
-  };
 }

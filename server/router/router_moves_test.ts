@@ -2,7 +2,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
-import { dataRow } from "../../pg/protocol/mod.ts";
+import { bytesOfRawText, dataRow } from "../../pg/protocol/mod.ts";
 import {
   cancelPacket,
   establishSession,
@@ -39,7 +39,7 @@ async function answer(
     type = String.fromCharCode(head[0] ?? 0);
     await server.take(new DataView(head.buffer).getInt32(1) - 4);
   }
-  for (const row of rows) await server.send(dataRow(row));
+  for (const row of rows) await server.send(bytesOfRawText(dataRow(row)));
   await server.send(READY);
 }
 

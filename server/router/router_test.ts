@@ -38,7 +38,7 @@ Deno.test("a router leads writers to the primary and passes on what they say", a
   await echo(server, client, "to the client");
   const { sessions } = await scene.router.stats();
   assertEquals(sessions, [
-    { door: "read_write", member: 1, epoch: 1, count: 1 },
+    { portKind: "read_write", member: 1, epoch: 1, count: 1 },
   ]);
 });
 

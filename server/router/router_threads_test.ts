@@ -22,12 +22,12 @@ type Session = Awaited<ReturnType<typeof establishSession>>;
 async function crowd(
   scene: RouterFixture,
   id = 1,
-  door: "read_write" | "read_only" = "read_write",
+  portKind: "read_write" | "read_only" = "read_write",
 ): Promise<Session[]> {
   const sessions: Session[] = [];
   const add = async (count: number): Promise<void> => {
     while (sessions.length < count) {
-      sessions.push(await establishSession(scene, id, door));
+      sessions.push(await establishSession(scene, id, portKind));
     }
   };
   await add(5);
@@ -49,7 +49,7 @@ Deno.test("a router gets threads as clients come, and each serves as many of the
   }
   const stats = await scene.router.stats();
   assertEquals(stats.sessions, [
-    { door: "read_write", member: 1, epoch: 1, count: 15 },
+    { portKind: "read_write", member: 1, epoch: 1, count: 15 },
   ]);
   assertEquals(stats.accepted, 15);
   assert(stats.bytesFromClients >= 15 * "to the server".length);

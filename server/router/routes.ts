@@ -223,8 +223,8 @@ export function routerToJson(stats: RouterStats): Required<RouterJson> {
     in_contact: stats.isTrusted,
     epoch: stats.epoch,
     why_waiting: stats.why === "" ? null : stats.why,
-    sessions: stats.sessions.map(({ door, member, epoch, count }) => ({
-      port: door,
+    sessions: stats.sessions.map(({ portKind, member, epoch, count }) => ({
+      port: portKind,
       node: member,
       role: epoch === 0 ? "standby" : "primary",
       epoch,

@@ -20,7 +20,6 @@ import {
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import {
   type CancelLookupResult,
-  type CancelRequest,
   mergeSessionAnswers,
   NO_SESSIONS,
   type SessionAnswer,
@@ -37,6 +36,7 @@ import {
 import { CANCELLING_ROLES, listedRoleName } from "./route_table.ts";
 import { Router } from "./router.ts";
 import { mergeProgress } from "./thread_pool.ts";
+import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
 const SYNC_WAITERS_TIMEOUT_MS = 1000;

@@ -18,13 +18,14 @@ import {
   createMetricRegistry,
   METRICS_CONTENT_TYPE,
 } from "../platform/observe/metrics.ts";
+import type { RouterSettings } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
-import { Router, type RouterOptions } from "./router.ts";
+import { Router } from "./router.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
-  readonly settings: RouterOptions["settings"];
+  readonly settings: RouterSettings;
   /** The URLs of some nodes' APIs. */
   readonly apis: readonly string[];
   readonly tokenFile: string;
@@ -148,13 +149,13 @@ export async function runStandaloneRouter(
     stack.defer(() => started.stop());
     source.sendReport();
     if (health === null) continue;
-    const place = {
+    const listen = {
       hostname: health.host,
       port: health.port,
       onListen: () => {},
     };
     stack.use(
-      Deno.serve(place, (request) => answerHealthCheck(started, request)),
+      Deno.serve(listen, (request) => answerHealthCheck(started, request)),
     );
   }
 }

@@ -2,7 +2,7 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { longTest } from "../../tests/kits/long.ts";
 import { until } from "../../tests/kits/nodes/mod.ts";
 import type { LoopSettings, ThreadCommand } from "./loop/messages.ts";
-import { startThreadPool, type ThreadPool } from "./thread_pool.ts";
+import { ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
 /** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
@@ -38,21 +38,24 @@ async function untilFilesClosed(before: number): Promise<void> {
   });
 }
 
-/** Runs a test with a crew of two threads, each of which has clients that have said nothing yet. */
-async function withCrew(
-  run: (crew: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>,
+/** Runs a test with a pool of two threads, each of which has clients that have said nothing yet. */
+async function withPool(
+  run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>,
 ): Promise<void> {
   const figures: { threads: readonly number[] } = { threads: [] };
   let heard = Promise.withResolvers<void>();
-  const crew = await startThreadPool(SETTINGS, (event) => {
-    if (event.kind !== "stats") return;
-    figures.threads = event.stats.threads;
+  const pool = new ThreadPool(SETTINGS, (event, loop) => {
+    if (event.kind !== "reply" || loop > 0 || !("threads" in event.reply)) {
+      return;
+    }
+    figures.threads = event.reply.threads;
     heard.resolve();
   });
+  const ports = await pool.start();
   const clients: Deno.TcpConn[] = [];
   try {
-    for (let sequence = 1; (figures.threads[1] ?? 0) < 3; sequence++) {
-      const port = crew.ports.read_write ?? 0;
+    for (let id = 1; (figures.threads[1] ?? 0) < 3; id++) {
+      const port = ports.read_write ?? 0;
       // While the second thread starts, more clients would only use up the router's room.
       if (
         clients.length < SETTINGS.maxConnections || figures.threads.length > 1
@@ -60,13 +63,13 @@ async function withCrew(
         clients.push(await Deno.connect({ hostname: HOST, port }));
       }
       heard = Promise.withResolvers();
-      crew.send({ kind: "stats", sequence });
+      pool.send({ kind: "request", id, request: { kind: "stats" } });
       await heard.promise;
     }
-    await run(crew, clients);
+    await run(pool, clients);
   } finally {
     for (const client of clients) client.close();
-    await crew.stop();
+    await pool.stop();
   }
 }
 
@@ -78,16 +81,16 @@ async function assertAllEnded(
   }
 }
 
-Deno.test("a crew ends as a whole where one of its threads fails, and says why", async () => {
+Deno.test("a pool ends as a whole where one of its threads fails, and says why", async () => {
   const before = countFiles();
   for (let round = 0; round < ROUNDS; round++) {
     const loop = round % 2;
-    await withCrew(async (crew, clients) => {
-      crew.sendTo(
+    await withPool(async (pool, clients) => {
+      pool.sendTo(
         loop,
         { kind: "table", hba: new Map() } as unknown as ThreadCommand,
       );
-      assertStringIncludes(await crew.ended ?? "", "undefined");
+      assertStringIncludes(await pool.ended ?? "", "undefined");
       await assertAllEnded(clients);
     });
   }
@@ -95,13 +98,13 @@ Deno.test("a crew ends as a whole where one of its threads fails, and says why",
 });
 
 longTest(
-  "a crew that is stopped ends all its sessions, for no reason of its own",
+  "a pool that is stopped ends all its sessions, for no reason of its own",
   async () => {
     const before = countFiles();
     for (let round = 0; round < ROUNDS; round++) {
-      await withCrew(async (crew, clients) => {
-        await crew.stop();
-        assertEquals(await crew.ended, null);
+      await withPool(async (pool, clients) => {
+        await pool.stop();
+        assertEquals(await pool.ended, null);
         await assertAllEnded(clients);
       });
     }

@@ -12,11 +12,7 @@ import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { BridgeUser } from "./authentication.ts";
-import {
-  type ClientConnection,
-  ClientProtocolError,
-  createClientConnection,
-} from "./client_connection.ts";
+import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import { type BridgeContext, MAX_CONNECTIONS } from "./context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
@@ -144,7 +140,7 @@ function acceptClients(
         continue;
       }
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
-      const connection = createClientConnection(conn);
+      const connection = new ClientConnection(conn);
       const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
       clients.set(
         connection,

@@ -1,11 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { scramKeys } from "../../pg/protocol/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { needing } from "../../tests/kits/programs.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { type AuditedCall, createAuditLog } from "../platform/observe/audit.ts";
 import { proposerOf } from "../platform/state/propose.ts";
-import { type BridgeUser, scramKeys } from "./authentication.ts";
+import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 

@@ -1,9 +1,11 @@
-/** A message of a client. */
-export interface ClientMessage {
-  /** The type byte; empty for the startup message, which has none. */
-  readonly type: string;
-  readonly body: Uint8Array;
-}
+import {
+  bytesOfRawText,
+  MessageReader,
+  type RawMessage,
+  type RawText,
+} from "../../pg/protocol/mod.ts";
+
+const CHUNK_BYTES = 16 * 1024;
 
 /** The client violated the protocol or timed out. */
 export class ClientProtocolError extends Error {
@@ -11,123 +13,68 @@ export class ClientProtocolError extends Error {
 }
 
 /** A client connection that is read message by message. Every wait has a timeout. */
-export interface ClientConnection {
+export class ClientConnection {
+  readonly #conn: Deno.Conn;
+  readonly #reader = new MessageReader();
+  readonly #chunk = new Uint8Array(CHUNK_BYTES);
+  #isClosed = false;
+
+  constructor(conn: Deno.Conn) {
+    this.#conn = conn;
+  }
+
   /** The next message; null when the client has hung up. */
-  next(options: {
-    readonly isFirst?: boolean;
-    readonly maxBytes: number;
-    readonly timeoutMs: number;
-  }): Promise<ClientMessage | null>;
-  write(bytes: Uint8Array, timeoutMs: number): Promise<void>;
-  close(): void;
-}
-
-/** The size of the read buffer, unless a message needs more. */
-const CHUNK_BYTES = 4096;
-
-/** The read buffer. Its first `length` bytes are received but not yet consumed. */
-interface ReadBuffer {
-  bytes: Uint8Array;
-  length: number;
-}
-
-/** Reads until `count` bytes are buffered; false at end of stream. The buffer grows only once for a long message. */
-async function fill(
-  conn: Deno.Conn,
-  held: ReadBuffer,
-  count: number,
-): Promise<boolean> {
-  if (held.bytes.length < count) {
-    const larger = new Uint8Array(count);
-    larger.set(held.bytes.subarray(0, held.length));
-    held.bytes = larger;
-  }
-  while (held.length < count) {
-    const read = await conn.read(held.bytes.subarray(held.length));
-    if (read === null) return false;
-    held.length += read;
-  }
-  return true;
-}
-
-function take(held: ReadBuffer, count: number): Uint8Array {
-  const taken = held.bytes.slice(0, count);
-  const rest = held.bytes.subarray(count, held.length);
-  const bytes = new Uint8Array(Math.max(CHUNK_BYTES, rest.length));
-  bytes.set(rest);
-  held.bytes = bytes;
-  held.length = rest.length;
-  return taken;
-}
-
-async function readMessage(
-  conn: Deno.Conn,
-  held: ReadBuffer,
-  isFirst: boolean,
-  maxBytes: number,
-): Promise<ClientMessage | null> {
-  const head = isFirst ? 0 : 1;
-  if (!await fill(conn, held, head + 4)) return null;
-  const { buffer, byteOffset } = held.bytes;
-  const length = new DataView(buffer, byteOffset).getUint32(head);
-  if (length < 4 || length > maxBytes) {
-    throw new ClientProtocolError(
-      `A message of ${length} bytes came, and ${maxBytes} are allowed`,
-    );
-  }
-  const end = head + length;
-  if (!await fill(conn, held, end)) return null;
-  const message = take(held, end);
-  const type = isFirst ? "" : String.fromCharCode(message[0] ?? 0);
-  return { type, body: message.subarray(head + 4) };
-}
-
-/** Wraps a socket as a client connection. */
-export function createClientConnection(conn: Deno.Conn): ClientConnection {
-  const held: ReadBuffer = {
-    bytes: new Uint8Array(CHUNK_BYTES),
-    length: 0,
-  };
-  let isClosed = false;
-
-  function close(): void {
-    if (isClosed) return;
-    isClosed = true;
-    conn.close();
-  }
-
-  async function within<T>(
+  next(
+    maxBytes: number,
     timeoutMs: number,
-    run: () => Promise<T>,
-  ): Promise<T> {
+    isFirst = false,
+  ): Promise<RawMessage | null> {
+    const check = (length: number): void => {
+      if (length >= 4 && length <= maxBytes) return;
+      throw new ClientProtocolError(
+        `A message of ${length >>> 0} bytes came, and ${maxBytes} are allowed`,
+      );
+    };
+    return this.#within(timeoutMs, async () => {
+      for (;;) {
+        const message = this.#reader.take(check, isFirst);
+        if (message) return message;
+        const size = await this.#conn.read(this.#chunk);
+        if (size === null) return null;
+        this.#reader.push(this.#chunk.subarray(0, size));
+      }
+    });
+  }
+
+  write(text: RawText, timeoutMs: number): Promise<void> {
+    const bytes = bytesOfRawText(text);
+    return this.#within(timeoutMs, async () => {
+      for (let at = 0; at < bytes.length;) {
+        at += await this.#conn.write(bytes.subarray(at));
+      }
+    });
+  }
+
+  close(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#conn.close();
+  }
+
+  async #within<T>(timeoutMs: number, run: () => Promise<T>): Promise<T> {
     let isLate = false;
     const timer = setTimeout(() => {
       isLate = true;
-      close();
+      this.close();
     }, timeoutMs);
     try {
       return await run();
     } catch (error) {
-      if (isLate) {
-        throw new ClientProtocolError(
-          `The client timed out after ${timeoutMs} ms`,
-        );
-      }
-      throw error;
+      throw isLate
+        ? new ClientProtocolError(`The client timed out after ${timeoutMs} ms`)
+        : error;
     } finally {
       clearTimeout(timer);
     }
   }
-
-  return {
-    next: ({ isFirst = false, maxBytes, timeoutMs }) =>
-      within(timeoutMs, () => readMessage(conn, held, isFirst, maxBytes)),
-    write: (bytes, timeoutMs) =>
-      within(timeoutMs, async () => {
-        for (let at = 0; at < bytes.length;) {
-          at += await conn.write(bytes.subarray(at));
-        }
-      }),
-    close,
-  };
 }

@@ -1,8 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import {
-  ClientProtocolError,
-  createClientConnection,
-} from "./client_connection.ts";
+import { rawTextOf } from "../../pg/protocol/mod.ts";
+import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 
 /** A connection that gives what was sent in pieces of a size. */
 function connOf(sent: Uint8Array, pieceBytes: number): Deno.Conn {
@@ -31,7 +29,7 @@ function messageOf(
   return bytes;
 }
 
-const OPTIONS = { maxBytes: 1 << 20, timeoutMs: 1000 };
+const LIMITS = [1 << 20, 1000] as const;
 
 for (const pieceBytes of [1, 7, 5000, 1 << 20]) {
   Deno.test(`messages come whole and in order when they come in pieces of ${pieceBytes} bytes`, async () => {
@@ -39,13 +37,16 @@ for (const pieceBytes of [1, 7, 5000, 1 << 20]) {
       new Uint8Array(size).fill(i + 1)
     );
     const sent = new Blob(bodies.map((body) => messageOf("Q", body)));
-    const line = createClientConnection(
+    const line = new ClientConnection(
       connOf(new Uint8Array(await sent.arrayBuffer()), pieceBytes),
     );
     for (const body of bodies) {
-      assertEquals(await line.next(OPTIONS), { type: "Q", body });
+      assertEquals(await line.next(...LIMITS), {
+        type: "Q",
+        body: rawTextOf(body),
+      });
     }
-    assertEquals(await line.next(OPTIONS), null);
+    assertEquals(await line.next(...LIMITS), null);
   });
 }
 
@@ -53,9 +54,9 @@ Deno.test("a message that is too long, or shorter than its length, is refused", 
   for (const length of [0, 3, 1001]) {
     const sent = new Uint8Array(5);
     new DataView(sent.buffer).setUint32(1, length);
-    const line = createClientConnection(connOf(sent, 100));
+    const line = new ClientConnection(connOf(sent, 100));
     await assertRejects(
-      () => line.next({ maxBytes: 1000, timeoutMs: 1000 }),
+      () => line.next(1000, 1000),
       ClientProtocolError,
     );
   }
@@ -64,7 +65,7 @@ Deno.test("a message that is too long, or shorter than its length, is refused", 
 Deno.test("a client that hangs up in the middle of a message has said nothing", async () => {
   const sent = messageOf("Q", new Uint8Array(100)).subarray(0, 50);
   assertEquals(
-    await createClientConnection(connOf(sent, 10)).next(OPTIONS),
+    await new ClientConnection(connOf(sent, 10)).next(...LIMITS),
     null,
   );
 });

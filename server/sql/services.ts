@@ -1,5 +1,6 @@
 import { formatHostPort } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { scramKeys } from "../../pg/protocol/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";
@@ -7,7 +8,7 @@ import type { WatchHub } from "../kv/watch.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { RAFT_TIMING } from "../platform/state/parts.ts";
-import { type BridgeUser, scramKeys } from "./authentication.ts";
+import type { BridgeUser } from "./authentication.ts";
 import { type BridgeListener, startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 import { type SqlExecutor, startSqlExecutor } from "./executor.ts";

@@ -1,13 +1,16 @@
 import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import {
+  bytesOfRawText,
   commandComplete,
-  concatMessages,
   dataRow,
-  emptyQuery,
+  encodeRawMessage,
+  encodeRawText,
   type ErrorFields,
   errorResponse,
   parameterStatus,
-  readyForQuery,
+  type RawMessage,
+  type RawText,
+  READY_FOR_QUERY,
   rowDescription,
 } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
@@ -18,12 +21,11 @@ import {
   problemOfCall,
 } from "../platform/http/problem.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
-import type { AuditKind, AuditLog } from "../platform/observe/audit.ts";
+import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { authenticate, type AuthMethod, sendReady } from "./authentication.ts";
 import {
   type ClientConnection,
-  type ClientMessage,
   ClientProtocolError,
 } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
@@ -33,7 +35,6 @@ import {
   type Principal,
 } from "./execute_statement.ts";
 import {
-  type BridgeArgument,
   type BridgeStatement,
   parseStatement,
   SqlProblem,
@@ -73,78 +74,66 @@ export interface SessionOptions {
 /** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(
   connection: ClientConnection,
-  { context, guard, traces, audit, from }: SessionOptions,
+  options: SessionOptions,
 ): Promise<void> {
-  const client = await authenticate(connection, guard);
+  const client = await authenticate(connection, options.guard);
   if (client === null) return;
-  const { node } = context;
+  const { node } = options.context;
   const { principal, call } = client;
   const maxBytes = CALL_OVERHEAD_BYTES +
     CALL_RATIO * node.config.raft.maxEntrySizeBytes;
-  const reader = createMessageReader(connection, maxBytes);
-  const { signal } = reader;
-  const query = { context, principal, traces: traces(), audit, from, signal };
-  const startupCall = call === null
-    ? null
-    : runQuery(query, new TextEncoder().encode(`CALL ${call}`), null);
-  const answer = startupCall && await earlyResult(startupCall);
-  await sendReady(connection, node.version, answer);
-  // The extension's calls and results are ASCII, which all of its encodings include.
-  let isUtf8 = true;
-  while (true) {
-    const message = await reader.next();
-    if (message === null || message.type === "X") return;
-    if (message.type !== "Q") {
-      const text = "The bridge speaks the simple query protocol only";
-      throw new ClientProtocolError(text);
-    }
-    const query = { context, principal, traces: traces(), audit, from, signal };
-    const outcome = await runQuery(query, message.body, startupCall);
-    if (outcome.kind === "done" && outcome.encoding !== null) {
-      isUtf8 = outcome.encoding === "UTF8";
-    }
-    await connection.write(bytesOf(outcome, isUtf8), WRITE_TIMEOUT_MS);
-  }
-}
-
-/** Reads a client's messages and detects its disconnect. */
-interface MessageReader {
-  next(): Promise<ClientMessage | null>;
-  /** Aborted when the client disconnects. */
-  readonly signal: AbortSignal;
-}
-
-/** Reads one message ahead, to detect a disconnect while a call is running. */
-function createMessageReader(
-  connection: ClientConnection,
-  maxBytes: number,
-): MessageReader {
   const gone = new AbortController();
-  const listen = (): Promise<ClientMessage | null> => {
-    const message = connection.next({ maxBytes, timeoutMs: IDLE_TIMEOUT_MS });
+  // Reading one message ahead detects a disconnect while a call is running.
+  const readAhead = (): Promise<RawMessage | null> => {
+    const message = connection.next(maxBytes, IDLE_TIMEOUT_MS);
     message.then(
-      (said) => said?.type === "X" || said === null ? gone.abort() : undefined,
+      (said) => said && said.type !== "X" || gone.abort(),
       () => gone.abort(),
     );
     return message;
   };
-  let ahead = listen();
-  return {
-    signal: gone.signal,
-    async next(): Promise<ClientMessage | null> {
-      const message = await ahead;
-      if (!gone.signal.aborted) ahead = listen();
-      return message;
-    },
-  };
+  const run = (
+    body: RawText,
+    startupCall: Promise<Outcome> | null,
+  ): Promise<Outcome> =>
+    runQuery(
+      { ...options, principal, signal: gone.signal },
+      body,
+      startupCall,
+    );
+  let ahead = readAhead();
+  const startupCall = call === null
+    ? null
+    : run(encodeRawText(`CALL ${call}`), null);
+  await sendReady(
+    connection,
+    node.version,
+    startupCall && await earlyResult(startupCall),
+  );
+  // The extension's calls and results are ASCII, which all of its encodings include.
+  let isUtf8 = true;
+  while (true) {
+    const message = await ahead;
+    if (message === null || message.type === "X") return;
+    if (message.type !== "Q") {
+      throw new ClientProtocolError(
+        "The bridge speaks the simple query protocol only",
+      );
+    }
+    ahead = readAhead();
+    const outcome = await run(message.body, startupCall);
+    if (outcome.kind === "done" && outcome.encoding !== null) {
+      isUtf8 = outcome.encoding === "UTF8";
+    }
+    const answer = outcome.kind === "done"
+      ? outcome.messages
+      : errorResponse(isUtf8 ? outcome.fields : inAscii(outcome.fields));
+    await connection.write(answer + READY_FOR_QUERY, WRITE_TIMEOUT_MS);
+  }
 }
 
-interface QueryContext {
-  readonly context: BridgeContext;
+interface QueryContext extends SessionOptions {
   readonly principal: Principal;
-  readonly traces: boolean;
-  readonly audit: AuditLog;
-  readonly from: string;
   /** Aborted when the client has gone. */
   readonly signal: AbortSignal;
 }
@@ -153,7 +142,7 @@ interface QueryContext {
 type Outcome =
   | {
     readonly kind: "done";
-    readonly messages: readonly Uint8Array[];
+    readonly messages: RawText;
     /** The JSON result of an extension call; null for other statements. */
     readonly json: string | null;
     /** The session's new encoding; null if unchanged. */
@@ -169,17 +158,9 @@ async function earlyResult(outcome: Promise<Outcome>): Promise<string | null> {
   return first.json.length > MAX_STARTUP_RESULT_CHARS ? null : first.json;
 }
 
-function bytesOf(outcome: Outcome, isUtf8: boolean): Uint8Array {
-  if (outcome.kind === "done") {
-    return concatMessages([...outcome.messages, readyForQuery()]);
-  }
-  const fields = isUtf8 ? outcome.fields : inAscii(outcome.fields);
-  return concatMessages([errorResponse(fields), readyForQuery()]);
-}
-
 async function runQuery(
   query: QueryContext,
-  body: Uint8Array,
+  body: RawText,
   startupCall: Promise<Outcome> | null,
 ): Promise<Outcome> {
   const { activity, clock } = query.context.node;
@@ -214,23 +195,45 @@ async function runQuery(
   }
 }
 
+/** Records a statement that changes something. */
 function auditStatement(
   { audit, principal, from, context: { node } }: QueryContext,
   statement: BridgeStatement,
   outcome: string,
   startedAtMs: number,
 ): void {
-  const audited = auditRecordOf(statement, principal);
-  if (!audited) return;
+  if (
+    statement.kind !== "call" && statement.kind !== "select" ||
+    !isMutatingStatement(statement)
+  ) return;
+  const call = statement.kind === "call" ? statement.operation : statement.name;
+  const row = SQL_FUNCTIONS.find((one) => one.name === call);
+  const kind = row?.audit ?? "control";
+  if (kind === "none") return;
+  const operation = row?.implementation.kind === "call"
+    ? row.implementation.operation
+    : call;
+  const values = statement.arguments ?? [];
+  const names = argumentsOf(call, operation, values.length);
+  const request = Object.fromEntries(
+    values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
+  );
   const tookMs = node.clock.nowMs() - startedAtMs;
-  audit.record({ ...audited, from, outcome, tookMs });
+  audit.record({
+    kind,
+    caller: CALLERS[principal],
+    call,
+    request,
+    from,
+    outcome,
+    tookMs,
+  });
 }
 
-function textOfQuery(body: Uint8Array): string {
-  const end = body.at(-1) === 0 ? body.length - 1 : body.length;
+function textOfQuery(body: RawText): string {
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(
-      body.subarray(0, end),
+      bytesOfRawText(body.replace(/\0$/, "")),
     );
   } catch {
     throw new SqlProblem("22021", "The statement is not UTF-8");
@@ -245,7 +248,12 @@ async function outcomeOf(
   const kind = "done";
   switch (statement.kind) {
     case "empty":
-      return { kind, messages: [emptyQuery()], json: null, encoding: null };
+      return {
+        kind,
+        messages: encodeRawMessage("I"),
+        json: null,
+        encoding: null,
+      };
     case "answer":
       throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
@@ -253,10 +261,8 @@ async function outcomeOf(
       if (principal !== "extension" && encoding !== "UTF8") {
         throw new SqlProblem("22023", "The bridge speaks UTF8 only");
       }
-      const messages = [
-        parameterStatus("client_encoding", encoding),
-        commandComplete("SET"),
-      ];
+      const messages = parameterStatus("client_encoding", encoding) +
+        commandComplete("SET");
       return { kind, messages, json: null, encoding };
     }
     default: {
@@ -267,7 +273,7 @@ async function outcomeOf(
         statement,
         caller,
       );
-      if (traces) {
+      if (traces()) {
         const name = statement.kind === "call"
           ? statement.operation
           : statement.name;
@@ -276,11 +282,8 @@ async function outcomeOf(
         );
         LOG.info("Answered a call", { operation: name, ms });
       }
-      const messages = [
-        rowDescription(columns),
-        ...rows.map(dataRow),
-        commandComplete(`SELECT ${rows.length}`),
-      ];
+      const messages = rowDescription(columns) + rows.map(dataRow).join("") +
+        commandComplete(`SELECT ${rows.length}`);
       const json = statement.kind === "call" ? rows[0]?.[0] ?? null : null;
       return { kind, messages, json, encoding: null };
     }
@@ -298,50 +301,11 @@ function inAscii(fields: ErrorFields): ErrorFields {
   };
 }
 
-/** The audit record of a call. */
-interface AuditedStatement {
-  readonly kind: AuditKind;
-  readonly caller: AuditCaller;
-  readonly call: string;
-  readonly request: Readonly<Record<string, BridgeArgument>>;
-}
-
 const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
   extension: "sql function",
   monitor: "sql monitor",
   admin: "sql admin",
 };
-
-/**
- * Builds the audit record of a statement; null if the statement changes nothing.
- *
- * @param statement The parsed statement.
- * @param principal The authenticated client.
- */
-function auditRecordOf(
-  statement: BridgeStatement,
-  principal: Principal,
-): AuditedStatement | null {
-  if (statement.kind !== "call" && statement.kind !== "select") return null;
-  const name = statement.kind === "call" ? statement.operation : statement.name;
-  if (!isMutatingStatement(statement)) return null;
-  const row = SQL_FUNCTIONS.find((one) => one.name === name);
-  const kind = row?.audit ?? "control";
-  if (kind === "none") return null;
-  const operation = row?.implementation.kind === "call"
-    ? row.implementation.operation
-    : name;
-  const values = statement.arguments ?? [];
-  const names = argumentsOf(name, operation, values.length);
-  return {
-    kind,
-    caller: CALLERS[principal],
-    call: name,
-    request: Object.fromEntries(
-      values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
-    ),
-  };
-}
 
 function argumentsOf(
   name: string,

@@ -1,13 +1,14 @@
 import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
 import { type Random, randomBelow } from "../../base/mod.ts";
+import { scramKeys } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import { createAuditLog } from "../../server/platform/observe/audit.ts";
-import { type BridgeUser, scramKeys } from "../../server/sql/authentication.ts";
+import type { BridgeUser } from "../../server/sql/authentication.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
 import {
+  ClientConnection,
   ClientProtocolError,
-  createClientConnection,
 } from "../../server/sql/client_connection.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
@@ -172,7 +173,8 @@ function trusted(random: Random): Bytes {
 type Prover = (heard: Bytes) => Bytes;
 
 function createProver(keys: BridgeUser["keys"]): Prover {
-  const salted = pbkdf2Sync(PASSWORD, keys.salt, 4096, 32, "sha256");
+  const salt = Uint8Array.fromBase64(keys.salt);
+  const salted = pbkdf2Sync(PASSWORD, salt, 4096, 32, "sha256");
   const clientKey = createHmac("sha256", salted).update("Client Key").digest();
   const stored = createHash("sha256").update(clientKey).digest();
   return (heard) => {
@@ -250,7 +252,7 @@ async function attend(
   try {
     await inTime(
       "the end of a session",
-      serveSession(createClientConnection(conn), options),
+      serveSession(new ClientConnection(conn), options),
     );
   } catch (error) {
     if (!(error instanceof ClientProtocolError)) throw error;

@@ -1,17 +1,12 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
+import { MAX_STARTUP_BYTES } from "../../pg/protocol/mod.ts";
 import type { Router } from "../../server/router/router.ts";
 import {
-  type BackendParser,
-  createBackendParser,
-  parseBackendMessages,
-} from "../../server/router/wire/backend_parser.ts";
-import {
-  createFrontendParser,
-  parseFrontendMessages,
-} from "../../server/router/wire/frontend_parser.ts";
+  BackendParser,
+  FrontendParser,
+} from "../../server/router/wire/parsers.ts";
 import {
   encodeClientRefusal,
-  MAX_STARTUP_BYTES,
   parseFirstPacket,
   readLogin,
   readProxyHeader,
@@ -128,7 +123,9 @@ function answers(random: Random): Bytes {
   return mutate(random, join(...parts));
 }
 
-function sumOf({ pid, key, readyCount, isLost, left }: BackendParser): string {
+function sumOf(
+  { pid, key, readyCount, framing: { isLost, left } }: BackendParser,
+): string {
   return JSON.stringify({
     pid,
     key,
@@ -140,16 +137,16 @@ function sumOf({ pid, key, readyCount, isLost, left }: BackendParser): string {
 
 /** Checks that chunked and whole input give the same parser state, unless the session was ended midway. */
 function takeAnswers(input: Bytes): void {
-  const whole = createBackendParser();
-  const passed = parseBackendMessages(whole, input, input.length);
+  const whole = new BackendParser();
+  const passed = whole.parse(input, input.length);
   must(
     passed >= 0 && passed <= input.length,
     `${passed} of ${input.length} bytes pass`,
   );
-  const pieces = createBackendParser();
+  const pieces = new BackendParser();
   let isCut = false;
   for (const part of cutsOf(input)) {
-    isCut ||= parseBackendMessages(pieces, part, part.length) < part.length;
+    isCut ||= pieces.parse(part, part.length) < part.length;
     if (isCut) break;
   }
   must(
@@ -178,9 +175,10 @@ function requests(random: Random): Bytes {
 /** Checks that the pieces do not decide whether a session counts as idle. */
 function takeRequests(input: Bytes): void {
   const [whole, pieces] = [[input], cutsOf(input)].map((parts) => {
-    const parser = createFrontendParser();
-    for (const part of parts) parseFrontendMessages(parser, part, part.length);
-    const { requestCount, isUnsynced, isLost, left, unnamedSize } = parser;
+    const parser = new FrontendParser();
+    for (const part of parts) parser.parse(part, part.length);
+    const { requestCount, isUnsynced, framing: { isLost, left }, unnamedSize } =
+      parser;
     return String([requestCount, isUnsynced, isLost, left, unnamedSize]);
   });
   must(whole === pieces, `${pieces} is not ${whole}`);
@@ -294,7 +292,7 @@ export async function openRouter(): Promise<FuzzTarget> {
   const balanced = await startBefore(upstream, true);
   stack.defer(() => balanced.stop());
   const { read_write: port, read_only: other } = router.ports;
-  const doors = [present(port, "a port"), present(other, "a port")];
+  const routerPorts = [present(port, "a port"), present(other, "a port")];
   const standing = await Deno.connect({ hostname: HOST, port: port ?? 0 });
   stack.defer(() => standing.close());
   await exchange(standing, startupPacket(), GREETING_BYTES);
@@ -314,8 +312,8 @@ export async function openRouter(): Promise<FuzzTarget> {
       fuzzVector("clients' connections", 4, {
         make: opening,
         take: async (input) => {
-          const door = doors[input.length % doors.length] ?? 0;
-          await sendToPort(door, input, MAX_ANSWER_BYTES);
+          const chosen = routerPorts[input.length % routerPorts.length] ?? 0;
+          await sendToPort(chosen, input, MAX_ANSWER_BYTES);
         },
       }),
       fuzzVector("a balancer's connections", 2, {

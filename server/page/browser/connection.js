@@ -1,5 +1,6 @@
-/** @import { OverviewJson } from "./types.ts" */
+/** @import { Connection, OverviewJson } from "./types.ts" */
 import { errorText } from "./format.js";
+import { state, update } from "./state.js";
 
 /** A node sends a line every two seconds. After this silence it counts as gone. */
 export const SILENCE_MS = 3500;
@@ -15,27 +16,18 @@ const CHANGE_TIMEOUT_MS = 75_000;
 /** A request that a frozen node finds later than this is not carried out. */
 const START_WITHIN_MS = 60_000;
 
-/**
- * @typedef {object} Connection
- * @property {string} token
- * @property {string} origin The node that the page follows.
- * @property {readonly string[]} allowed The members that the content security policy lists.
- * @property {OverviewJson | null} last
- * @property {AbortSignal} signal
- * @property {(overview: OverviewJson) => void} onOverview
- * @property {(why: string) => void} onSilence
- * @property {(why: string) => void} onRefusal
- */
+/** The members that the content security policy lists. */
+export function allowedOrigins() {
+  return document.querySelector("meta[name=members]")?.getAttribute("content")
+    ?.split(" ").filter(Boolean) ?? [];
+}
 
-/**
- * Whether other members accept calls from this page. They know only each other's advertised addresses.
- *
- * @param {readonly string[]} allowed
- */
-export function isAtMemberAddress(allowed) {
+/** Whether other members accept calls from this page. They know only each other's advertised addresses. */
+export function isAtMemberAddress() {
   const own = location.origin;
-  return allowed.includes(own) ||
-    allowed.includes(own.replace("//localhost:", "//127.0.0.1:"));
+  return allowedOrigins().some((one) =>
+    one === own || one === own.replace("//localhost:", "//127.0.0.1:")
+  );
 }
 
 /**
@@ -43,9 +35,11 @@ export function isAtMemberAddress(allowed) {
  *
  * @param {Connection} connection
  */
-function candidatesOf({ allowed, last }) {
-  if (!isAtMemberAddress(allowed)) return [location.origin];
-  const members = allowed.filter((one) => last?.origins.includes(one) ?? true);
+function candidatesOf({ last }) {
+  if (!isAtMemberAddress()) return [location.origin];
+  const members = allowedOrigins().filter((one) =>
+    last?.origins.includes(one) ?? true
+  );
   return members.length > 0 ? members : [location.origin];
 }
 
@@ -82,12 +76,15 @@ function statusOf(error) {
 /**
  * Calls the node that the page follows. A change is sent once, and never to a second node.
  *
- * @param {Connection} connection
+ * @template T
  * @param {string} method
  * @param {string} path
  * @param {object} [body]
+ * @returns {Promise<T>} Rejects with a text for people.
  */
-export async function callNode(connection, method, path, body) {
+export async function call(method, path, body) {
+  const { connection } = state;
+  if (!connection) throw new Error("You are signed out");
   const isRead = method === "GET";
   try {
     const response = await send(connection, `${connection.origin}${path}`, {
@@ -137,7 +134,7 @@ function findNode(connection, origins) {
  * @param {OverviewJson} overview
  */
 function take(connection, overview) {
-  if (connection.signal.aborted) return;
+  if (connection.ending.signal.aborted) return;
   connection.last = overview;
   connection.onOverview(overview);
 }
@@ -149,11 +146,12 @@ function take(connection, overview) {
 async function* readOverviews(connection) {
   const ending = new AbortController();
   const end = () => ending.abort();
-  connection.signal.addEventListener("abort", end);
   let timer = setTimeout(end, SILENCE_MS);
   try {
     const url = `${connection.origin}/v1/overview?follow=true`;
-    const { body } = await send(connection, url, { signal: ending.signal });
+    const { body } = await send(connection, url, {
+      signal: AbortSignal.any([ending.signal, connection.ending.signal]),
+    });
     const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
     let partial = "";
     for (let read; (read = await reader?.read()) && !read.done;) {
@@ -165,7 +163,6 @@ async function* readOverviews(connection) {
     }
   } finally {
     clearTimeout(timer);
-    connection.signal.removeEventListener("abort", end);
     end();
   }
 }
@@ -198,7 +195,7 @@ async function followNode(connection) {
  * @param {number} ms
  * @returns {Promise<void>} Resolves early when the tab comes to the front.
  */
-function rest({ signal }, ms) {
+function rest({ ending: { signal } }, ms) {
   return new Promise((resolve) => {
     const wake = () => {
       clearTimeout(timer);
@@ -225,7 +222,7 @@ async function moveOn(connection, failure) {
   let failures = [failure];
   // A mistyped token is not tried on all members.
   if (connection.last === null && statusOf(failure) === 401) origins = [];
-  while (!connection.signal.aborted) {
+  while (!connection.ending.signal.aborted) {
     try {
       const { origin, overview } = await findNode(connection, origins);
       connection.origin = origin;
@@ -233,15 +230,14 @@ async function moveOn(connection, failure) {
     } catch (error) {
       failures.push(...error instanceof AggregateError ? error.errors : []);
     }
+    if (connection.ending.signal.aborted) return;
     const answers = failures.filter((one) => statusOf(one) !== null);
     if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) {
-      return connection.onRefusal(
-        "The token was refused. It may be mistyped, expired or revoked.",
-      );
+      return "refused";
     }
-    connection.onSilence(
-      answers.length > 0 ? errorText(answers[0]) : "No node answers",
-    );
+    update({
+      silence: answers.length > 0 ? errorText(answers[0]) : "No node answers",
+    });
     await rest(connection, RETRY_MS);
     origins = candidatesOf(connection);
     failures = [];
@@ -249,13 +245,13 @@ async function moveOn(connection, failure) {
 }
 
 /**
- * Reports the cluster's overviews until the signal aborts, from whichever member answers.
+ * Reports the cluster's overviews from whichever member answers, until the connection ends or its token is refused.
  *
  * @param {Connection} connection
  */
 export async function followCluster(connection) {
   let failedAtMs = -Infinity;
-  while (!connection.signal.aborted) {
+  while (!connection.ending.signal.aborted) {
     try {
       await followNode(connection);
     } catch (failure) {
@@ -264,7 +260,7 @@ export async function followCluster(connection) {
         await rest(connection, RETRY_MS);
       }
       failedAtMs = performance.now();
-      await moveOn(connection, failure);
+      if (await moveOn(connection, failure) === "refused") return "refused";
     }
   }
 }

@@ -1,49 +1,46 @@
-/** @import { ActionDialog, FieldValues, Markup, PageAction, PageApp, ViewInput } from "./types.ts" */
-import { h } from "./dom.js";
+/** @import { ActionDialog, FieldValues, Markup, PageAction } from "./types.ts" */
+import { commandBox, flag, h, quiet, tag, tokenMay } from "./dom.js";
 import { asSentence, errorText } from "./format.js";
-import { commandBox, quiet, tokenMay } from "./parts.js";
+import { state, update } from "./state.js";
 
 /**
  * Shows that the dialog waits, and then the result. A result is dropped if the dialog has changed meanwhile, so
  * nobody confirms a plan that was made for other values.
  *
- * @param {PageApp} app
  * @param {ActionDialog} waiting
  * @param {() => Promise<ActionDialog["stage"]>} work
  */
-async function advance(app, waiting, work) {
-  app.update({ dialog: waiting });
+async function advance(waiting, work) {
+  update({ dialog: waiting });
   const kind = waiting.stage.kind === "running" ? "failed" : "refused";
   /** @type {ActionDialog["stage"]} */
   const stage = await work().catch((error) => ({
     kind,
     why: errorText(error),
   }));
-  if (app.state.dialog === waiting) {
-    app.update({ dialog: { ...waiting, stage } });
+  if (state.dialog === waiting) {
+    update({ dialog: { ...waiting, stage } });
   }
 }
 
 /**
- * @param {PageApp} app
  * @param {PageAction} action
  * @param {FieldValues} values
  */
-async function dryRun(app, action, values) {
+async function dryRun(action, values) {
   if (
     action.fields?.some(({ name, isRequired }) => isRequired && !values[name])
   ) {
-    return app.update({
+    return update({
       dialog: { action, values, stage: { kind: "editing" } },
     });
   }
   await advance(
-    app,
     { action, values, stage: { kind: "planning" } },
     async () => ({
       kind: "planned",
-      epoch: app.state.overview?.cluster.primary?.epoch,
-      plan: await action.plan(app, values),
+      epoch: state.overview?.cluster.primary?.epoch,
+      plan: await action.plan(values),
     }),
   );
 }
@@ -51,12 +48,11 @@ async function dryRun(app, action, values) {
 /**
  * A button that opens an action's dialog. It changes nothing yet.
  *
- * @param {ViewInput} input
  * @param {string} label
  * @param {PageAction} action
  */
-export function actionButton({ app, overview }, label, action) {
-  const may = tokenMay(overview, action.right);
+export function actionButton(label, action) {
+  const may = tokenMay(action.right);
   const values = Object.fromEntries((action.fields ?? []).map((
     { name, value, options },
   ) => [name, value ?? options?.[0]?.[0] ?? ""]));
@@ -66,23 +62,20 @@ export function actionButton({ app, overview }, label, action) {
     title: may
       ? action.title
       : `This needs a token with the right to ${action.right}`,
-    onclick: () => dryRun(app, action, values),
+    onclick: () => dryRun(action, values),
   }, label);
 }
 
-/**
- * @param {PageApp} app
- * @param {ActionDialog} dialog
- */
-function fieldsOf(app, { action, values, stage }) {
+/** @param {ActionDialog} dialog */
+function fieldsOf({ action, values, stage }) {
   const disabled = ["running", "done", "failed"].includes(stage.kind);
   return (action.fields ?? []).map(
     ({ name, label, options, type, isRequired }) => {
       /** @param {{ target: HTMLInputElement }} event */
       const oninput = ({ target }) => {
-        const changed = { ...app.state.dialog?.values, [name]: target.value };
-        if (options) return dryRun(app, action, changed);
-        return app.update({
+        const changed = { ...state.dialog?.values, [name]: target.value };
+        if (options) return dryRun(action, changed);
+        return update({
           dialog: { action, values: changed, stage: { kind: "editing" } },
         });
       };
@@ -104,7 +97,7 @@ function fieldsOf(app, { action, values, stage }) {
           autocomplete: "off",
           spellcheck: "false",
         });
-      return h("label", {}, label, field);
+      return tag("label", label, field);
     },
   );
 }
@@ -118,53 +111,48 @@ function stageOf(stage) {
     case "editing":
       return quiet("Check it to see what would happen. That changes nothing.");
     case "outdated":
-      return h(
-        "p.flag",
-        {},
-        "The primary has changed meanwhile. Check it again.",
-      );
+      return flag("The primary has changed meanwhile. Check it again.");
     case "planning":
       return quiet("Asking the cluster what would happen…");
     case "running":
       return quiet("Under way. It goes on if you close this.");
     case "planned":
       return [
-        h("h3", {}, "What would happen"),
-        h("ul.effects", {}, stage.plan.effects.map((one) => h("li", {}, one))),
+        tag("h3", "What would happen"),
+        tag("ul.effects", stage.plan.effects.map((one) => tag("li", one))),
       ];
-    case "done":
-      return [
-        h("p.done", {}, stage.outcome.text),
-        stage.outcome.command ? commandBox(stage.outcome.command) : null,
-      ];
+    case "done": {
+      const { outcome } = stage;
+      return typeof outcome === "string"
+        ? tag("p.done", outcome)
+        : [tag("p.done", outcome.text), commandBox(outcome.command)];
+    }
     case "refused":
-      return h("p.flag", {}, `This would be refused. ${asSentence(stage.why)}`);
+      return flag(`This would be refused. ${asSentence(stage.why)}`);
     case "failed":
-      return h("p.flag", {}, asSentence(stage.why));
+      return flag(asSentence(stage.why));
   }
 }
 
 /**
  * Enter only checks. The button that acts is another one, so that pressing a key twice does nothing.
  *
- * @param {PageApp} app
  * @param {ActionDialog} dialog
  */
-function buttonsOf(app, dialog) {
+function buttonsOf(dialog) {
   const { action, stage } = dialog;
   const run = stage.kind === "planned" ? stage.plan.run : null;
   const isOver = ["running", "done", "failed"].includes(stage.kind);
   const act = () =>
     run &&
-    advance(app, { ...dialog, stage: { kind: "running" } }, async () => ({
+    advance({ ...dialog, stage: { kind: "running" } }, async () => ({
       kind: "done",
       outcome: await run(),
     }));
   /** @param {{ target: Element }} event */
   const close = ({ target }) => target.closest("dialog")?.close();
-  return h(
+  return tag(
     "footer.row",
-    {},
     h(
       "button",
       { type: "button", onclick: close },
@@ -182,11 +170,10 @@ function buttonsOf(app, dialog) {
 /**
  * A plan says who is the primary, and whether it switches over. After a failover it would do something else.
  *
- * @param {PageApp} app
  * @param {ActionDialog} dialog
  * @returns {ActionDialog}
  */
-function withoutOutdatedPlan({ state }, dialog) {
+function withoutOutdatedPlan(dialog) {
   const { stage } = dialog;
   const isOutdated = stage.kind === "planned" &&
     stage.epoch !== state.overview?.cluster.primary?.epoch;
@@ -196,37 +183,36 @@ function withoutOutdatedPlan({ state }, dialog) {
 /**
  * The open dialog. `main.js` makes it modal.
  *
- * @param {PageApp} app
  * @param {ActionDialog} opened
  */
-export function actionDialog(app, opened) {
-  const dialog = withoutOutdatedPlan(app, opened);
+export function actionDialog(opened) {
+  const dialog = withoutOutdatedPlan(opened);
   const { action, values, stage } = dialog;
   /** @param {Event} event */
   const onsubmit = (event) => {
     event.preventDefault();
-    return dryRun(app, action, app.state.dialog?.values ?? values);
+    return dryRun(action, state.dialog?.values ?? values);
   };
   return h(
     "dialog",
     {
       key: "dialog",
       "aria-labelledby": "dialog-title",
-      onclose: () => app.update({ dialog: null }),
+      onclose: () => update({ dialog: null }),
     },
     h(
       "form.stack",
       { onsubmit },
       h("h2", { id: "dialog-title" }, action.title),
-      fieldsOf(app, dialog),
+      fieldsOf(dialog),
       h(
         "div.stack.plan",
         { role: "status", "data-stage": stage.kind },
         stageOf(stage),
       ),
-      h("h3", {}, "The same in a terminal"),
+      tag("h3", "The same in a terminal"),
       commandBox(action.command(values)),
-      buttonsOf(app, dialog),
+      buttonsOf(dialog),
     ),
   );
 }

@@ -1,4 +1,6 @@
-/** @import { Markup, Tag } from "./types.ts" */
+/** @import { ConfigChangeJson, Markup, OverviewJson, Tag, ViewAnswers } from "./types.ts" */
+import { asSentence } from "./format.js";
+import { state } from "./state.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -20,6 +22,16 @@ export function h(selector, props = {}, ...children) {
     props: classes.length > 0 ? { class: classes.join(" "), ...props } : props,
     children,
   };
+}
+
+/**
+ * An element without attributes.
+ *
+ * @param {string} selector
+ * @param {Markup[]} children
+ */
+export function tag(selector, ...children) {
+  return h(selector, {}, ...children);
 }
 
 /**
@@ -101,4 +113,126 @@ export function drawInto(parent, markup) {
     if (node === next) next = next.nextSibling;
     else parent.insertBefore(node, next);
   }
+}
+
+const RIGHTS = ["read", "operate", "administer"];
+
+/** @param {OverviewJson["right"]} right */
+export function tokenMay(right) {
+  return RIGHTS.indexOf(state.overview?.right ?? "") >= RIGHTS.indexOf(right);
+}
+
+/**
+ * @param {string} title
+ * @param {Markup} tools What stands beside the title.
+ * @param {Markup[]} content
+ */
+export function panel(title, tools, ...content) {
+  return tag(
+    "section.panel",
+    tag("header", tag("h2", title), tag("div.row", tools)),
+    content,
+  );
+}
+
+/** @param {Markup[]} text */
+export function quiet(...text) {
+  return tag("p.quiet", text);
+}
+
+/** @param {Markup[]} text A warning. */
+export function flag(...text) {
+  return tag("p.flag", text);
+}
+
+/**
+ * A table whose rows become lists on a narrow screen.
+ *
+ * @param {string[]} heads
+ * @param {Markup[][]} rows
+ * @param {string} empty What to say without rows.
+ */
+export function dataTable(heads, rows, empty) {
+  if (rows.length === 0) return quiet(empty);
+  /** @param {Markup[]} cells */
+  const row = (cells) =>
+    tag(
+      "tr",
+      cells.map((cell, at) => h("td", { "data-head": heads[at] }, cell)),
+    );
+  return tag(
+    "table",
+    tag(
+      "thead",
+      tag("tr", heads.map((head) => h("th", { scope: "col" }, head))),
+    ),
+    tag("tbody", rows.map(row)),
+  );
+}
+
+/** @param {[string, Markup][]} facts Those without a value are left out. */
+export function factList(facts) {
+  return tag(
+    "dl",
+    facts.filter(([, value]) => value !== null && value !== "").map((
+      [name, value],
+    ) => h("div", { key: name }, tag("dt", name), tag("dd", value))),
+  );
+}
+
+/** @param {MouseEvent} event */
+async function copyCommand({ currentTarget }) {
+  if (!(currentTarget instanceof Element)) return;
+  const code = currentTarget.previousElementSibling;
+  if (code === null) return;
+  getSelection()?.selectAllChildren(code);
+  // The clipboard's interface exists only with HTTPS and on loopback.
+  if (!isSecureContext) document.execCommand("copy");
+  else {await navigator.clipboard.writeText(code.textContent ?? "").catch(
+      () => {},
+    );}
+}
+
+/** @param {string} command */
+export function commandBox(command) {
+  return tag(
+    "div.command",
+    tag("code", command),
+    h("button.plain", {
+      type: "button",
+      "aria-label": `Copy ${command}`,
+      onclick: copyCommand,
+    }, "Copy"),
+  );
+}
+
+/**
+ * Shows what a view has read, and says if it is missing or old.
+ *
+ * @template {keyof ViewAnswers} K
+ * @param {K} name
+ * @param {(value: ViewAnswers[K]) => Markup} show
+ */
+export function whenRead(name, show) {
+  const { value = null, error = null } = state.answers[name] ?? {};
+  const old = value === null ? "" : " This is its last answer:";
+  return tag(
+    "div.stack",
+    error !== null && flag(asSentence(error), old),
+    value === null ? error === null && quiet("Reading…") : show(value),
+  );
+}
+
+/** @param {readonly { why: string }[]} missing The members that could not be asked. */
+export function missingMembers(missing) {
+  return tag("div", missing.map(({ why }) => flag(asSentence(why))));
+}
+
+/** @param {ConfigChangeJson} change As `pgraft ctl config diff` writes it. */
+export function differenceText({ name, from = null, to = null }) {
+  if (from === null && to === null) return `~ ${name}`;
+  if (to === null) return `- ${name} = ${from}`;
+  return from === null
+    ? `+ ${name} = ${to}`
+    : `~ ${name} = ${to} (was ${from})`;
 }

@@ -1,4 +1,4 @@
-/** @import { ClusterJson } from "./types.ts" */
+import { nodeNowMs, state } from "./state.js";
 
 const SIZE_UNITS = ["B", "kB", "MB", "GB", "TB"];
 /** @type {[number, string][]} */
@@ -32,12 +32,13 @@ export function spanText(ms) {
 
 /**
  * @param {number} atMs
- * @param {number} nowMs
  * @returns {string} In the reader's zone, with the day unless it is today.
  */
-export function timeText(atMs, nowMs) {
+export function timeText(atMs) {
   const day = DAY.format(atMs);
-  return `${day === DAY.format(nowMs) ? "" : `${day}, `}${TIME.format(atMs)}`;
+  return `${day === DAY.format(nodeNowMs()) ? "" : `${day}, `}${
+    TIME.format(atMs)
+  }`;
 }
 
 /**
@@ -59,12 +60,9 @@ export function asSentence(text) {
   return /[.:]$|^$/.test(text) ? text : `${text}.`;
 }
 
-/**
- * @param {ClusterJson} cluster
- * @param {number} id
- */
-export function nodeName({ members }, id) {
-  return members.find((one) => one.id === id)?.name ?? `node ${id}`;
+/** @param {number} id */
+export function nodeName(id) {
+  return byId(state.overview?.cluster.members, id)?.name ?? `node ${id}`;
 }
 
 /** @param {string} text A word of a command that somebody will paste into a shell. */
@@ -77,4 +75,13 @@ export function pastedWord(text) {
 /** @param {unknown} error */
 export function errorText(error) {
   return error instanceof Error ? error.message : `${error}`;
+}
+
+/**
+ * @template {{ id: number }} T
+ * @param {readonly T[] | undefined} items
+ * @param {number | null | undefined} id
+ */
+export function byId(items, id) {
+  return items?.find((one) => one.id === id);
 }

@@ -1,10 +1,30 @@
-/** @import { OverviewJson, PageApp, PageState } from "./types.ts" */
-/** @import { Connection } from "./connection.js" */
-import { REPLAY_STEPS } from "./change.js";
-import { callNode, followCluster, isAtMemberAddress } from "./connection.js";
-import { drawInto } from "./dom.js";
-import { createViewReader, extendCharts } from "./reader.js";
-import { headlineOf, viewInputOf, wholePage } from "./shell.js";
+/** @import { ChartSampleJson, Connection, OverviewJson, PageView, ViewAnswers } from "./types.ts" */
+import {
+  allowedOrigins,
+  call,
+  followCluster,
+  isAtMemberAddress,
+  SILENCE_MS,
+} from "./connection.js";
+import { actionDialog } from "./dialog.js";
+import { commandBox, drawInto, h, quiet, tag } from "./dom.js";
+import {
+  ageText,
+  asSentence,
+  errorText,
+  nodeName,
+  timeText,
+} from "./format.js";
+import { MAX_SAMPLE_GAP_MS, OVERVIEW_VIEW, withSample } from "./overview.js";
+import { REPLAY_STEPS, REPLAY_VIEW } from "./picture.js";
+import { drawWith, nodeNowMs, state, update } from "./state.js";
+import {
+  ACTIVITY_VIEW,
+  BACKUPS_VIEW,
+  HISTORY_VIEW,
+  NODE_VIEW,
+  SETTINGS_VIEW,
+} from "./views.js";
 
 const TICK_MS = 1000;
 /** In ticks: how often a view reads again, and how long a replay shows a step. */
@@ -12,68 +32,221 @@ const SLOW_TICKS = 2;
 const TITLE_MARKS = { ok: "", warning: "(!) ", down: "(!!) ", old: "(?) " };
 
 const ROOT = /** @type {HTMLElement} */ (document.getElementById("page"));
-const ALLOWED =
-  document.querySelector("meta[name=members]")?.getAttribute("content")?.split(
-    " ",
-  ).filter(Boolean) ?? [];
 
-/** @type {PageState} */
-const state = {
-  token: null,
-  refusal: null,
-  overview: null,
-  arrivedAtMs: 0,
-  silence: null,
-  route: [],
-  answers: {},
-  samples: [],
-  pointedAtMs: null,
-  replay: { step: 0, isPlaying: false },
-  dialog: null,
-  pictureRem: 48,
-  isDemo: false,
-};
-/** @type {{ connection: Connection, ending: AbortController } | null} */
-let session = null;
-let isDrawDue = false;
+/** @type {Set<string>} The paths that are being read. */
+const UNDER_WAY = new Set();
 
-/** @type {PageApp} */
-const app = {
-  state,
-  update(changes) {
-    Object.assign(state, changes);
-    if (!isDrawDue) queueMicrotask(drawPage);
-    isDrawDue = true;
-  },
-  call: (method, path, body) =>
-    session
-      ? callNode(session.connection, method, path, body)
-      : Promise.reject(new Error("You are signed out")),
-  canMove: () => isAtMemberAddress(ALLOWED),
-};
-const readView = createViewReader(app);
+/** @type {Map<string, [view: PageView, tab?: string]>} By the first part of the address. */
+const VIEWS = new Map([
+  ["", [OVERVIEW_VIEW, "Overview"]],
+  ["activity", [ACTIVITY_VIEW, "Activity"]],
+  ["history", [HISTORY_VIEW, "History"]],
+  ["settings", [SETTINGS_VIEW, "Settings"]],
+  ["backups", [BACKUPS_VIEW, "Backups"]],
+  ["node", [NODE_VIEW]],
+  ["change", [REPLAY_VIEW]],
+]);
+
+function shownView() {
+  return VIEWS.get(state.route[0] ?? "")?.[0] ?? OVERVIEW_VIEW;
+}
+
+/**
+ * The sentence on top. An old one must not say that the database takes writes.
+ *
+ * @param {OverviewJson} overview
+ * @returns {{ level: OverviewJson["summary"]["level"] | "old", text: string, detail: string }}
+ */
+function headlineOf(overview) {
+  const { summary, cluster, node, at_ms: atMs } = overview;
+  const { silence } = state;
+  const ageMs = nodeNowMs() - atMs;
+  if (silence !== null || (ageMs > SILENCE_MS && !document.hidden)) {
+    return {
+      level: "old",
+      text: `${
+        asSentence(silence ?? "The node does not answer")
+      } What you see is old.`,
+      detail: `It is from ${timeText(atMs)}, ${
+        ageText(ageMs)
+      } ago. The page keeps trying.`,
+    };
+  }
+  if (cluster.has_quorum) return summary;
+  return {
+    ...summary,
+    detail: `This is what ${
+      nodeName(node)
+    } knows without a majority, so it may be old.`,
+  };
+}
+
+/** @param {string} name */
+function brand(name) {
+  return tag("div.brand", h("img", { src: "/page/icon.svg", alt: "" }), name);
+}
+
+function signInForm() {
+  const { connection, refusal, silence } = state;
+  /** @param {Event & { target: HTMLFormElement }} event */
+  const onsubmit = (event) => {
+    event.preventDefault();
+    signIn(`${new FormData(event.target).get("token")}`.trim());
+  };
+  if (connection && silence === null) {
+    return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
+  }
+  const trouble = refusal ??
+    (silence && `${asSentence(silence)} The page keeps trying.`);
+  return h(
+    "main.entrance",
+    { key: "entrance" },
+    h(
+      "form.panel",
+      { onsubmit },
+      brand("pgraft"),
+      tag("h1", "Sign in"),
+      tag(
+        "label",
+        "Token",
+        h("input", {
+          name: "token",
+          type: "password",
+          autocomplete: "current-password",
+          pattern: "\\s*[!-~]+\\s*",
+          required: true,
+          autofocus: true,
+        }),
+      ),
+      h("p.flag", { role: "alert" }, trouble),
+      tag("button.primary", "Sign in"),
+      quiet(
+        "This makes one on any node. The right operate allows actions, and administer allows all.",
+      ),
+      commandBox("pgraft ctl token create NAME --right read"),
+    ),
+  );
+}
+
+/** @param {OverviewJson} overview */
+function topBar(overview) {
+  const tabs = [...VIEWS].flatMap(([path, [view, tab]]) =>
+    tab
+      ? h("a.tab", {
+        href: `#/${path}`,
+        "aria-current": view === shownView() && "page",
+      }, tab)
+      : []
+  );
+  return h(
+    "header.top",
+    { key: "top" },
+    brand(overview.cluster.name),
+    h("nav.row", { "aria-label": "Views" }, tabs),
+    tag(
+      "div.row.quiet.source",
+      tag(
+        "span",
+        `via ${nodeName(overview.node)}, may ${overview.right}`,
+      ),
+      h("button.plain", {
+        type: "button",
+        onclick: () => signIn(null),
+      }, "Sign out"),
+    ),
+  );
+}
+
+/** @param {OverviewJson} overview */
+function wholePage(overview) {
+  const { level, text, detail } = headlineOf(overview);
+  const { dialog, route } = state;
+  // A screen reader announces a change, but not the seconds that count up.
+  const announced = text.replace(/ Restorable to .*/, "");
+  return [
+    topBar(overview),
+    h(
+      "main.stack",
+      { key: "main", "data-level": level },
+      tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
+      h("p.unseen", { role: "status" }, announced),
+      h(
+        "div.stack.view",
+        { key: route.slice(0, 2).join("/"), tabindex: -1 },
+        shownView().render(overview),
+      ),
+      !isAtMemberAddress() && overview.cluster.members.length > 1 &&
+        quiet(
+          "The other members do not know this address, so the page can't go on with them. Open it at a member's advertised address for that.",
+        ),
+    ),
+    dialog && actionDialog(dialog),
+  ];
+}
+
+/** The paths that the shown view reads, by the name of the answer. */
+function wantedPaths() {
+  const { overview } = state;
+  return overview ? shownView().reads(overview) : {};
+}
+
+/** Reads what the shown view needs. A path is asked for once at a time. */
+function readView() {
+  const wanted = /** @type {[keyof ViewAnswers, string][]} */ (Object.entries(
+    wantedPaths(),
+  ));
+  return Promise.all(wanted.map(async ([name, path]) => {
+    if (UNDER_WAY.has(path)) return;
+    UNDER_WAY.add(path);
+    const answer = await call("GET", path).then(
+      (value) => ({ value, error: null }),
+      (error) => ({
+        value: state.answers[name]?.value ?? null,
+        error: errorText(error),
+      }),
+    );
+    UNDER_WAY.delete(path);
+    if (wantedPaths()[name] === path) {
+      update({ answers: { ...state.answers, [name]: answer } });
+    }
+  }));
+}
+
+/**
+ * Adds an overview's sample to the charts. The whole hour is read only if samples are missing.
+ *
+ * @param {OverviewJson} overview
+ */
+async function extendCharts({ sample }) {
+  const { samples } = state;
+  const gapMs = (sample?.at_ms ?? 0) - (samples.at(-1)?.at_ms ?? 0);
+  update({ samples: withSample(samples, sample) });
+  if (gapMs <= MAX_SAMPLE_GAP_MS) return;
+  /** @type {{ samples: ChartSampleJson[] } | null} */
+  const hour = await call("GET", "/v1/charts").catch(() => null);
+  if (hour && hour.samples.length >= samples.length) {
+    update({ samples: hour.samples });
+  }
+}
 
 function drawPage() {
-  isDrawDue = false;
-  drawInto(ROOT, wholePage(app, signIn));
+  const { overview } = state;
+  drawInto(ROOT, overview ? wholePage(overview) : signInForm());
   const dialog = ROOT.querySelector("dialog");
   if (dialog?.open === false && dialog.dataset.shown === undefined) {
     dialog.dataset.shown = "";
     dialog.showModal();
   }
-  const input = viewInputOf(app);
-  const headline = input && headlineOf(input);
+  const headline = overview && headlineOf(overview);
   document.title = headline
-    ? `${
-      TITLE_MARKS[headline.level]
-    }${input.overview.cluster.name}: ${headline.text}`
+    ? `${TITLE_MARKS[headline.level]}${overview.cluster.name}: ${headline.text}`
     : "pgraft";
   const widthPx = ROOT.querySelector(".picture")?.clientWidth;
   if (!widthPx) return;
   const pictureRem = widthPx /
     parseFloat(getComputedStyle(document.documentElement).fontSize);
   if (Math.abs(pictureRem - state.pictureRem) > 0.05) {
-    app.update({ pictureRem });
+    update({ pictureRem });
   }
 }
 
@@ -83,9 +256,10 @@ function drawPage() {
  * @param {OverviewJson} overview
  */
 function reloadForNewMembers({ origins }) {
-  const isOwnNode = session?.connection.origin === location.origin;
+  const isOwnNode = state.connection?.origin === location.origin;
   if (
-    !isOwnNode || state.dialog || origins.every((one) => ALLOWED.includes(one))
+    !isOwnNode || state.dialog ||
+    origins.every((one) => allowedOrigins().includes(one))
   ) return;
   if (sessionStorage.getItem("reloaded for") === `${origins}`) return;
   sessionStorage.setItem("reloaded for", `${origins}`);
@@ -95,9 +269,9 @@ function reloadForNewMembers({ origins }) {
 /** @param {OverviewJson} overview */
 async function takeOverview(overview) {
   const isFirst = state.overview === null;
-  app.update({ overview, arrivedAtMs: performance.now(), silence: null });
+  update({ overview, arrivedAtMs: performance.now(), silence: null });
   reloadForNewMembers(overview);
-  await Promise.all([extendCharts(app, overview), isFirst && readView()]);
+  await Promise.all([extendCharts(overview), isFirst && readView()]);
 }
 
 /**
@@ -107,10 +281,17 @@ async function takeOverview(overview) {
  * @param {string | null} [refusal]
  */
 async function signIn(token, refusal = null) {
-  session?.ending.abort();
-  session = null;
-  app.update({
+  state.connection?.ending.abort();
+  /** @type {Connection | null} */
+  const connection = token === null ? null : {
     token,
+    origin: location.origin,
+    last: null,
+    ending: new AbortController(),
+    onOverview: takeOverview,
+  };
+  update({
+    connection,
     refusal,
     overview: null,
     silence: null,
@@ -118,22 +299,14 @@ async function signIn(token, refusal = null) {
     samples: [],
     dialog: null,
   });
-  if (token === null) return sessionStorage.removeItem("token");
-  sessionStorage.setItem("token", token);
-  const ending = new AbortController();
-  /** @type {Connection} */
-  const connection = {
-    token,
-    origin: location.origin,
-    allowed: ALLOWED,
-    last: null,
-    signal: ending.signal,
-    onOverview: takeOverview,
-    onSilence: (silence) => ending.signal.aborted || app.update({ silence }),
-    onRefusal: (why) => ending.signal.aborted || signIn(null, why),
-  };
-  session = { connection, ending };
-  await followCluster(connection);
+  if (!connection) return sessionStorage.removeItem("token");
+  sessionStorage.setItem("token", connection.token);
+  if (await followCluster(connection) === "refused") {
+    await signIn(
+      null,
+      "The token was refused. It may be mistyped, expired or revoked.",
+    );
+  }
 }
 
 /** A link may bring the token after `#`, which no server sees. It is taken out of the address at once. */
@@ -143,7 +316,7 @@ async function followAddress() {
   if (given.has("token")) history.replaceState(null, "", "/");
   const token = given.get("token") ?? sessionStorage.getItem("token");
   const route = location.hash.split("/").slice(1);
-  app.update({
+  update({
     route,
     answers: {},
     replay: {
@@ -153,28 +326,31 @@ async function followAddress() {
     },
     isDemo: sessionStorage.getItem("demo") !== null,
   });
-  await (token === state.token ? readView() : signIn(token));
+  await (token === (state.connection?.token ?? null)
+    ? readView()
+    : signIn(token));
 }
 
 function advanceReplay() {
   const { step, isPlaying } = state.replay;
   if (isPlaying) {
-    app.update({
+    update({
       replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS },
     });
   }
 }
 
+drawWith(drawPage);
 let ticks = 0;
 setInterval(async () => {
   if (document.hidden) return;
-  app.update({});
+  update();
   ticks = (ticks + 1) % SLOW_TICKS;
   if (ticks > 0) return;
   advanceReplay();
   await readView();
 }, TICK_MS);
-addEventListener("resize", () => app.update({}));
+addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
   const following = followAddress();
   // The link that was followed may be gone, and the keyboard needs a place.

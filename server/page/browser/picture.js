@@ -1,5 +1,203 @@
-/** @import { SceneNode } from "./types.ts" */
-import { h } from "./dom.js";
+/** @import { ClusterJson, HistoryRecordJson, MemberJson, OverviewJson, PageView, SceneNode } from "./types.ts" */
+import { h, panel, quiet, tag, whenRead } from "./dom.js";
+import {
+  asSentence,
+  byId,
+  capitalized,
+  countText,
+  nodeName,
+  sizeText,
+  spanText,
+  timeText,
+} from "./format.js";
+import { state, update } from "./state.js";
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ */
+export function stateText({ members }, { id, state, copy }) {
+  if (!byId(members, id)?.answers) return "no answer";
+  if (!copy?.total_bytes) return state;
+  return `${state} ${
+    Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes))
+  } %`;
+}
+
+/**
+ * Only the committed state names the primary, so there are never two.
+ *
+ * @param {ClusterJson} cluster
+ * @param {MemberJson} member
+ */
+export function roleText({ primary }, { id, kind, role }) {
+  if (kind === "witness") return "Witness";
+  if (id === primary?.id) return "Primary";
+  return role === "primary" && primary === null
+    ? "Taking over"
+    : role === "standby"
+    ? "Standby"
+    : "Member";
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ * @returns {SceneNode["router"]}
+ */
+function routerOf(
+  { cluster, members },
+  { id },
+) {
+  const { router, answers } = byId(members, id) ?? {};
+  if (!router || !answers) return null;
+  const primary = cluster.service?.writable ? cluster.primary : null;
+  const { read_write: writers, read_only: readers, waiting } = router;
+  const count = readers.reduce(
+    (sum, one) => sum + one.count,
+    writers + waiting,
+  );
+  /** @type {NonNullable<SceneNode["router"]>["flows"]} */
+  const writes = primary
+    ? [{ to: primary.id, kind: writers > 0 ? "writes" : "idle" }]
+    : [];
+  return {
+    label: countText(count, "client"),
+    isWaiting: primary === null || waiting > 0,
+    flows: [
+      ...writes,
+      ...readers.filter(({ node }) => byId(members, node)?.answers).map((
+        { node },
+      ) => /** @type {const} */ ({
+        to: node,
+        kind: "reads",
+      })),
+    ],
+  };
+}
+
+/**
+ * The cluster as it is.
+ *
+ * @param {OverviewJson} overview
+ * @returns {SceneNode[]}
+ */
+export function liveScene(overview) {
+  const { cluster, troubles } = overview;
+  return cluster.members.map((member) => {
+    const { id, name, state, upstream_id: from } = member;
+    const own = troubles.filter((one) =>
+      one.member_id === id && one.severity !== "notice"
+    );
+    const isUp = state === "running" || state === "streaming";
+    const sessions = byId(overview.members, id)?.sessions ??
+      null;
+    const behind = (member.lag_bytes ?? 0) + (member.replay_lag_bytes ?? 0);
+    const isOpen = id === cluster.primary?.id && cluster.service?.writable;
+    return {
+      id,
+      name,
+      role: roleText(cluster, member),
+      state: member.maintenance ? "maintenance" : stateText(overview, member),
+      note: [
+        isUp &&
+        (own.length > 0
+          ? `▲ ${own[0]?.kind}`
+          : sessions !== null && countText(sessions, "session")),
+        member.raft !== "follower" && `Raft ${member.raft}`,
+      ].filter(Boolean).join(" · "),
+      tone: state === "stopped" || state === "failed"
+        ? "down"
+        : isOpen
+        ? "primary"
+        : !isUp || own.length > 0 || id === cluster.primary?.id
+        ? "warning"
+        : "ok",
+      stream: from
+        ? {
+          from,
+          label: `lag ${sizeText(behind).replace(" ", "\u00a0")}`,
+          isLate: own.some(({ kind }) => kind === "lag"),
+        }
+        : null,
+      router: routerOf(overview, member),
+    };
+  });
+}
+
+/**
+ * @param {HistoryRecordJson} record
+ * @param {number} step
+ * @param {number} id
+ * @returns {Pick<SceneNode, "role" | "state" | "tone">}
+ */
+function pastStateOf({ from, to, kind, sealed }, step, id) {
+  if (step === 0 && id === from) {
+    return { role: "Primary", state: "running", tone: "primary" };
+  }
+  if (step >= 3 && id === to) {
+    return step === 5 ? { role: "Primary", state: "open", tone: "primary" } : {
+      role: "Taking over",
+      state: step === 3 ? "promoting" : "committing",
+      tone: "warning",
+    };
+  }
+  const isSealed = sealed.some((one) => one.id === id);
+  if (id === from && (step === 1 || !isSealed)) {
+    return kind === "switchover"
+      ? { role: "Old primary", state: "shut down", tone: "warning" }
+      : { role: "Old primary", state: "lost", tone: "down" };
+  }
+  if (!isSealed) {
+    return { role: "Standby", state: "not waited for", tone: "warning" };
+  }
+  if (step === 0 || step >= 4) {
+    return {
+      role: "Standby",
+      state: step === 0 ? "streaming" : "following",
+      tone: "ok",
+    };
+  }
+  return {
+    role: "Standby",
+    state: step === 1 ? "no upstream" : "sealed",
+    tone: "warning",
+  };
+}
+
+/**
+ * The cluster at one step of a recorded change of primary. It shows only the members that the record names.
+ *
+ * @param {HistoryRecordJson} record
+ * @param {number} step 0 for the time before, then the five phases.
+ * @returns {SceneNode[]}
+ */
+function pastScene(record, step) {
+  const { from, to, sealed } = record;
+  const ids = new Set(
+    [from, to, ...sealed.map(({ id }) => id)].filter(Boolean),
+  );
+  const upstream = step === 0 ? from : step >= 4 ? to : 0;
+  const primary = step === 4 ? 0 : upstream;
+  return [...ids].sort((a, b) => a - b).map((id) => {
+    const now = pastStateOf(record, step, id);
+    const lsn = byId(sealed, id)?.lsn;
+    return {
+      ...now,
+      id,
+      name: nodeName(id),
+      note: step >= 2 && lsn ? `WAL to ${lsn}` : "",
+      stream: upstream && now.tone === "ok"
+        ? { from: upstream, label: "WAL", isLate: false }
+        : null,
+      router: now.tone === "down" ? null : {
+        label: primary ? "connects" : "holds",
+        isWaiting: !primary,
+        flows: primary ? [{ to: primary, kind: "writes" }] : [],
+      },
+    };
+  });
+}
 
 /** All lengths are in rem. With less room for each node than this, the nodes stand below each other. */
 const MIN_ROW_PITCH = 9;
@@ -133,7 +331,7 @@ function flowPath(grid, from, to) {
 function nodeParts(grid, scene, node, at) {
   const { id, name, role, state, note, tone, router, stream } = node;
   const { cardLength, cardStart, cardEnd, routerLength, routerEnd, bus } = grid;
-  const upstream = scene.find((one) => one.id === stream?.from)?.name;
+  const upstream = byId(scene, stream?.from)?.name;
   const [left, top] = grid.point(at, (cardEnd + bus) / 2 + 0.1);
   return h(
     "li",
@@ -148,8 +346,8 @@ function nodeParts(grid, scene, node, at) {
         ]),
       },
       h("strong", { title: name }, name),
-      h("span.role", {}, role, h("span", {}, ` · ${state}`)),
-      h("small", {}, note),
+      tag("span.role", role, tag("span", ` · ${state}`)),
+      tag("small", note),
     ),
     router && h(
       `div.router.${router.isWaiting ? "warning" : "ok"}`,
@@ -159,7 +357,7 @@ function nodeParts(grid, scene, node, at) {
           routerEnd,
         ]),
       },
-      h("small", {}, "router"),
+      tag("small", "router"),
       router.label,
     ),
     stream && h(
@@ -171,7 +369,7 @@ function nodeParts(grid, scene, node, at) {
           width: `${grid.labelWidth}rem`,
         },
       },
-      h("span.unseen", {}, `streams from ${upstream}, `),
+      tag("span.unseen", `streams from ${upstream}, `),
       stream.label,
     ),
   );
@@ -243,3 +441,169 @@ export function clusterPicture(scene, width) {
     ),
   );
 }
+
+const PHASES =
+  /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+/** The steps of a replay: the time before, and the phases. */
+export const REPLAY_STEPS = PHASES.length + 1;
+
+/** @param {HistoryRecordJson} record */
+export function changeTitle({ kind, from, to }) {
+  const what = kind === "forced" ? "Forced failover" : capitalized(kind);
+  if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
+  return `${what} from ${nodeName(from)}${to ? ` to ${nodeName(to)}` : ""}`;
+}
+
+/**
+ * What each step did, and why.
+ *
+ * @param {HistoryRecordJson} record
+ */
+function reasonsOf(record) {
+  const {
+    from,
+    to,
+    detail,
+    why,
+    sealed,
+    timeline,
+    gave_up: rules,
+    given_up: discarded,
+  } = record;
+  const ends = sealed.map(({ id, lsn }) =>
+    `${nodeName(id)} at ${lsn ?? "no position"}`
+  ).join(", ");
+  const tails = discarded.filter(({ commits }) => commits !== 0).map((
+    { id, bytes, commits },
+  ) =>
+    ` To follow, ${nodeName(id)} discarded ${
+      bytes === null ? "WAL" : sizeText(bytes)
+    }${
+      commits === null ? "" : ` with ${countText(commits, "commit")}`
+    } that the new primary lacks.`
+  );
+  return [
+    from ? `${nodeName(from)} is the primary.` : "There is no primary yet.",
+    asSentence(detail),
+    `The members stop streaming, and say where their WAL ends${
+      ends && `: ${ends}`
+    }. ${
+      rules.length > 0
+        ? `These sync rules are given up, so commits may be lost: ${
+          rules.join("; ")
+        }.`
+        : record.possible_loss
+        ? `Commits may be lost, because ${record.possible_loss}.`
+        : "The leader waits for as many as the sync rules need."
+    }`,
+    to
+      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${
+        asSentence(capitalized(why))
+      }`
+      : "No winner is chosen.",
+    "It commits once and waits as the sync rule says, so that no client reads what a further failure could take back.",
+    `The routers connect their clients to it.${tails.join("")}`,
+  ];
+}
+
+/**
+ * The phases of a change of primary side by side. It fills while the change happens.
+ *
+ * @param {HistoryRecordJson} record
+ */
+export function changeStrip(record) {
+  const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
+  const isOver = record.opened_at_ms !== null;
+  const steps = PHASES.map((phase, at) => {
+    const ms = record.phases_ms[phase];
+    const isActive = !isOver && at === active;
+    return h(
+      `li.${ms !== null ? "ok" : isActive ? "warning" : "ahead"}`,
+      { "aria-current": isActive && "step" },
+      capitalized(phase),
+      tag("small", ms !== null ? spanText(ms) : isActive ? "now" : "–"),
+    );
+  });
+  return tag(
+    "div.stack.change",
+    tag(
+      "div.row.spread",
+      tag(
+        "h3",
+        changeTitle(record),
+        tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`),
+      ),
+      isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
+    ),
+    tag("ol.phases", steps),
+  );
+}
+
+/** @param {HistoryRecordJson} record */
+function replayOf(record) {
+  const { replay: { isPlaying }, pictureRem } = state;
+  const times = [null, ...PHASES.map((phase) => record.phases_ms[phase])];
+  // A change that was given up for another has no later steps.
+  const last = record.opened_at_ms === null
+    ? record.to ? 3 : 2
+    : REPLAY_STEPS - 1;
+  const step = Math.min(state.replay.step, last);
+  const longestMs = Math.max(1, ...times.map((ms) => ms ?? 0));
+  const steps = reasonsOf(record).slice(0, last + 1).map(
+    (reason, at) => {
+      const ms = times[at] ?? null;
+      return h(
+        "li",
+        { "aria-current": at === step && "step" },
+        h(
+          "button.plain",
+          {
+            type: "button",
+            onclick: () => update({ replay: { step: at, isPlaying: false } }),
+          },
+          capitalized(PHASES[at - 1] ?? "before"),
+        ),
+        h("span.bar", {
+          style: { "--share": `${Math.max(0, ms ?? 0) / longestMs}` },
+        }),
+        tag("span.number", ms === null ? "" : spanText(ms)),
+        tag("p", reason),
+      );
+    },
+  );
+  const toggle = () =>
+    update({
+      replay: { step: step === last ? 0 : step, isPlaying: !isPlaying },
+    });
+  const gap = record.gap_ms === null
+    ? ""
+    : ` Writes paused for at most ${spanText(record.gap_ms)}.`;
+  return tag(
+    "div.columns.even",
+    panel(
+      `Replay: ${changeTitle(record)}`,
+      h(
+        "button",
+        { type: "button", onclick: toggle },
+        isPlaying ? "Pause" : "Play",
+      ),
+      quiet(
+        `At ${timeText(record.lost_at_ms)}, for epoch ${record.epoch}.${gap}`,
+      ),
+      clusterPicture(pastScene(record, step), pictureRem),
+    ),
+    panel("Steps", null, tag("ol.steps", steps)),
+  );
+}
+
+/** @type {PageView} A change of primary, played slowly from its record. */
+export const REPLAY_VIEW = {
+  reads: () => ({ history: "/v1/failover/history" }),
+  render: () =>
+    whenRead("history", ({ history }) => {
+      const record = history.find(({ epoch }) => `${epoch}` === state.route[1]);
+      return record
+        ? replayOf(record)
+        : quiet("This change of primary is not among the last 100.");
+    }),
+};

@@ -4,9 +4,14 @@
  *
  * @module
  */
-import type * as api from "../../schemas/mod.ts";
+import type { BackupsJson } from "../../backup/schemas.ts";
+import type * as ha from "../../ha/schemas.ts";
+import type * as health from "../../health/schemas.ts";
+import type { JsonOf } from "../../platform/http/schemas.ts";
 
-export type * from "../../schemas/mod.ts";
+export type * from "../../ha/schemas.ts";
+export type * from "../../health/schemas.ts";
+export type { BackupsJson, JsonOf };
 
 /** What to show: an element, a text, nothing, or several of these. */
 export type Markup = Tag | string | number | null | false | readonly Markup[];
@@ -20,14 +25,14 @@ export interface Tag {
 
 /** The answers that views read, by path. */
 export interface ViewAnswers {
-  history: api.JsonOf<typeof api.HISTORY_RESPONSE>;
-  versions: api.JsonOf<typeof api.CONFIG_VERSIONS_RESPONSE>;
-  audit: api.JsonOf<typeof api.AUDIT_RESPONSE>;
-  config: api.ConfigJson;
-  backups: api.BackupsJson;
-  sessions: api.SessionsJson;
-  slots: api.JsonOf<typeof api.SLOTS_RESPONSE>;
-  log: api.LogPageJson;
+  history: JsonOf<typeof ha.HISTORY_RESPONSE>;
+  versions: JsonOf<typeof ha.CONFIG_VERSIONS_RESPONSE>;
+  audit: JsonOf<typeof health.AUDIT_RESPONSE>;
+  config: ha.ConfigJson;
+  backups: BackupsJson;
+  sessions: health.SessionsJson;
+  slots: JsonOf<typeof health.SLOTS_RESPONSE>;
+  log: health.LogPageJson;
   demo: { readonly value: string };
 }
 
@@ -39,10 +44,11 @@ export interface ViewAnswer<T> {
 
 /** All that changes while the page is open. */
 export interface PageState {
-  token: string | null;
+  /** Null while nobody is signed in. */
+  connection: Connection | null;
   /** Why the last token was refused. */
   refusal: string | null;
-  overview: api.OverviewJson | null;
+  overview: health.OverviewJson | null;
   /** When the overview arrived, by `performance.now()`. */
   arrivedAtMs: number;
   /** Why no node answers. */
@@ -50,7 +56,7 @@ export interface PageState {
   /** The parts of the address after `#/`. */
   route: readonly string[];
   answers: { readonly [K in keyof ViewAnswers]?: ViewAnswer<ViewAnswers[K]> };
-  samples: readonly api.ChartSampleJson[];
+  samples: readonly health.ChartSampleJson[];
   /** The time in the charts that the pointer is on. */
   pointedAtMs: number | null;
   replay: { readonly step: number; readonly isPlaying: boolean };
@@ -60,29 +66,22 @@ export interface PageState {
   isDemo: boolean;
 }
 
-/** What views and actions can do. */
-export interface PageApp {
-  readonly state: Readonly<PageState>;
-  update(changes: Partial<PageState>): void;
-  /** Calls the node that the page follows. Rejects with a text for people. */
-  call<T>(method: string, path: string, body?: object): Promise<T>;
-  /** Whether the page can go on with another node. */
-  canMove(): boolean;
-}
-
-/** What a view is drawn from. */
-export interface ViewInput {
-  readonly app: PageApp;
-  readonly overview: api.OverviewJson;
-  /** By the node's clock. */
-  readonly nowMs: number;
+/** A token, and the node that the page follows with it. */
+export interface Connection {
+  readonly token: string;
+  origin: string;
+  last: health.OverviewJson | null;
+  readonly ending: AbortController;
+  onOverview(overview: health.OverviewJson): void;
 }
 
 /** One address of the page. */
 export interface PageView {
   /** The paths that it reads again and again while it is shown. */
-  reads(input: ViewInput): Partial<Record<keyof ViewAnswers, string>>;
-  render(input: ViewInput): Markup;
+  reads(
+    overview: health.OverviewJson,
+  ): Partial<Record<keyof ViewAnswers, string>>;
+  render(overview: health.OverviewJson): Markup;
 }
 
 /** The values of a dialog's fields, by name. */
@@ -93,7 +92,7 @@ export interface PageAction {
   readonly title: string;
   /** The label of the button that does it. */
   readonly verb: string;
-  readonly right: api.OverviewJson["right"];
+  readonly right: health.OverviewJson["right"];
   readonly fields?: readonly {
     readonly name: string;
     readonly label: string;
@@ -105,7 +104,7 @@ export interface PageAction {
   /** The line that does the same in a terminal. */
   command(values: FieldValues): string;
   /** The dry run. Rejects with the reason if the action would be refused. */
-  plan(app: PageApp, values: FieldValues): Promise<ActionPlan>;
+  plan(values: FieldValues): ActionPlan | Promise<ActionPlan>;
 }
 
 /** What would happen. */
@@ -116,10 +115,10 @@ export interface ActionPlan {
 }
 
 /** What has happened, and the command that comes next. */
-export interface ActionOutcome {
+export type ActionOutcome = string | {
   readonly text: string;
-  readonly command?: string;
-}
+  readonly command: string;
+};
 
 /** An open dialog. */
 export interface ActionDialog {
@@ -160,3 +159,4 @@ export interface SceneNode {
     }[];
   } | null;
 }
+export type * from "../../router/schemas.ts";

@@ -11,11 +11,14 @@ const PROGRAM = IS_SOURCE
 /** The directory that contains all imports of that module. */
 const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 
-const place = { url: PROGRAM };
+/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
+export const THREAD_NAME = "pgraft_router";
+
+let readableUrl = PROGRAM;
 
 /** Returns the URL of the module that router threads run. */
 export function threadModuleUrl(): string {
-  return place.url;
+  return readableUrl;
 }
 
 /**
@@ -38,7 +41,7 @@ export function keepThreadModuleReadable(): () => void {
         }: chmod -R a+rX the program's directory`,
       );
     }
-    place.url = url;
+    readableUrl = url;
   };
 }
 

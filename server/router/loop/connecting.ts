@@ -1,42 +1,44 @@
+/**
+ * Takes a client from its first packet to a server: the waiting room, the connect, pg_hba.conf and the login. Or
+ * refuses it.
+ *
+ * @module
+ */
 import { messageOf, present } from "../../../base/mod.ts";
+import {
+  AUTHENTICATION_CODE,
+  bytesOfRawText,
+  encodeRawMessage,
+  rawIntegerAt,
+  type RawText,
+  rawTextOf,
+} from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
-import { bytesOfRawText, type RawText, rawTextOf } from "../wire/framing.ts";
-import { type Login, withStartupParameter } from "../wire/startup.ts";
+import {
+  MoveObstacle,
+  type RouterScript,
+  ServerRefusal,
+} from "../scripts/line.ts";
+import { isScramRequest, relayScram } from "../scripts/log_in.ts";
+import {
+  type ClientRefusal,
+  encodeClientRefusal,
+  parseFirstPacket,
+  withStartupParameter,
+} from "../wire/startup.ts";
 import { endIfPidIsStale } from "./cancels.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
-import { refuseClient, REFUSES_ENCRYPTION } from "./refusing.ts";
-import { HANGUP_ONLY, onServerEvents, startRelay } from "./relay.ts";
+import { WOULD_BLOCK } from "./libc.ts";
+import type { ClientRefusalReason } from "./messages.ts";
+import { onRelayEvents, relayText, startRelay } from "./relay.ts";
+import { ENCRYPTION_ANSWER, POLL_EVENT, type Socket } from "./sockets.ts";
 import {
-  handshakeTls,
-  onScriptEvents,
-  requestTls,
-  runSessionScript,
-} from "./script_runner.ts";
-import { POLL_EVENT } from "./sockets.ts";
-import {
-  addEndpoint,
-  closeRouterSession,
-  disconnectServer,
-  type Endpoint,
-  isHolding,
-  leaveWaitingRoom,
-  logRateLimited,
+  type Loop,
   NOTHING_HELD,
   type ReadableSession,
-  releaseLoginSlot,
-  type RouterLoop,
-  type RouterSession,
-  setPollInterest,
+  type Session,
 } from "./state.ts";
-import { chooseTarget } from "./stats.ts";
-import {
-  claimLoginSlot,
-  outcomeHint,
-  terminateSession,
-} from "./termination.ts";
-import { beginLogin } from "./tls_login.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
@@ -44,38 +46,46 @@ const RETRY_MS = 100;
 export const READ_ONLY_SETTING = "default_transaction_read_only";
 
 /** Connects a client to a server after its first packet. If there is no server, the client waits. */
-export function connectClient(loop: RouterLoop, session: RouterSession): void {
-  if (!loop.shared.claimSession(loop.settings.maxConnections)) {
-    return refuseClient(loop, session, "too_many");
+export function connectClient(session: Session): void {
+  const { shared, settings, nowMs } = session.loop;
+  if (!shared.claimSession(settings.maxConnections)) {
+    return refuseClient(session, "too_many");
   }
-  session.routingSinceMs = loop.nowMs;
-  connectToTarget(loop, session);
+  session.routingSinceMs = nowMs;
+  connectToTarget(session);
 }
 
-function connectToTarget(loop: RouterLoop, session: RouterSession): void {
-  setPollInterest(loop, session.client, HANGUP_ONLY);
+function connectToTarget(session: Session): void {
+  const { loop } = session;
+  session.client.watch(POLL_EVENT.peerEnded);
   for (;;) {
     const target = session.retryMs > loop.nowMs
       ? null
-      : chooseTarget(loop, session);
-    if (target === null) return enterWaitingRoom(loop, session);
-    if (!claimLoginSlot(loop, session)) return enterWaitingRoom(loop, session);
-    if (beginConnect(loop, session, target)) return;
+      : loop.chooseTarget(session);
+    if (target === null || !session.claimLoginSlot()) {
+      return enterWaitingRoom(session);
+    }
+    if (openServer(session, target)) {
+      return session.enter("connecting", loop.settings.connectTimeoutMs);
+    }
     noteFailure(session, target);
   }
 }
 
-function enterWaitingRoom(loop: RouterLoop, session: RouterSession): void {
-  const { settings, waiting, shared: { quotas } } = loop;
-  releaseLoginSlot(loop, session);
-  const isNew = session.stage !== "waiting" && session.failed.length === 0;
-  const limit = isNew ? settings.maxWaiting : Infinity;
-  if (!quotas.claim("waiting", session.slot, limit)) {
-    return refuseClient(loop, session, "waiting_full");
-  }
-  if (session.failed.length > 0 && session.retryMs <= loop.nowMs) {
+function enterWaitingRoom(session: Session): void {
+  const { loop: { settings, waiting, shared, nowMs }, stage, failed } = session;
+  session.releaseLoginSlot();
+  const isNew = stage !== "waiting" && failed.length === 0;
+  if (
+    !shared.claim(
+      "waiting",
+      session.slot,
+      isNew ? settings.maxWaiting : Infinity,
+    )
+  ) return refuseClient(session, "waiting_full");
+  if (failed.length > 0 && session.retryMs <= nowMs) {
     session.failed = [];
-    session.retryMs = loop.nowMs + RETRY_MS;
+    session.retryMs = nowMs + RETRY_MS;
   }
   session.stage = "waiting";
   session.deadlineMs = session.routingSinceMs + settings.waitTimeoutMs;
@@ -83,121 +93,97 @@ function enterWaitingRoom(loop: RouterLoop, session: RouterSession): void {
 }
 
 /** Retries all waiting sessions in order of arrival. */
-export function retryWaitingSessions(loop: RouterLoop): void {
+export function retryWaitingSessions(loop: Loop): void {
   loop.isLoginFree = false;
-  if (loop.waiting.size === 0) return;
   for (const session of [...loop.waiting]) {
-    if (session.retryMs > loop.nowMs) continue;
-    if (session.awaitsLogin && !claimLoginSlot(loop, session)) continue;
-    leaveWaitingRoom(loop, session);
-    connectToTarget(loop, session);
+    if (
+      session.retryMs > loop.nowMs ||
+      session.awaitsLogin && !session.claimLoginSlot()
+    ) continue;
+    session.leaveWaitingRoom();
+    connectToTarget(session);
   }
 }
 
-/** Begins to connect; false when that failed at once. */
-function beginConnect(
-  loop: RouterLoop,
-  session: RouterSession,
+/** Begins to connect a session to a server; null if that has failed at once. */
+export function openServer(
+  session: Session,
   target: RoutingTarget,
-): boolean {
-  if (!openServerEndpoint(loop, session, target)) return false;
-  session.stage = "connecting";
-  session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
-  return true;
-}
-
-/** Gives a session a connection to a server, which is writable once it stands or has failed; null if that is at once. */
-export function openServerEndpoint(
-  loop: RouterLoop,
-  session: RouterSession,
-  target: RoutingTarget,
-): Endpoint | null {
-  const fd = loop.sockets.connect(target);
-  if (fd === null) return null;
-  const server = addEndpoint(loop, fd, POLL_EVENT.writable, (events) => {
-    if (session.stage === "open") onServerEvents(loop, session, events);
-    else if (session.script) onScriptEvents(loop, session, server, events);
-    else onServerWithoutRelay(loop, session, events);
+): Socket | null {
+  const server = session.loop.poller.connect(target, (events) => {
+    if (session.stage === "open") onRelayEvents(session, events, true);
+    else if (session.script && server) session.onScriptEvents(server, events);
+    else onServerWithoutRelay(session, events);
   });
-  session.target = target;
+  if (server) session.target = target;
   return session.server = server;
 }
 
-/** Handles server socket events while the session is not open. */
-function onServerWithoutRelay(
-  loop: RouterLoop,
-  session: RouterSession,
-  events: number,
-): void {
+function onServerWithoutRelay(session: Session, events: number): void {
   const { server } = session;
   if (!server) return;
   switch (session.stage) {
     case "connecting":
-      return onConnected(loop, session, server);
+      return onConnected(session, server);
     case "asking":
-      return onEncryptionAnswer(loop, session, server);
+      return onEncryptionAnswer(session, server);
     case "held":
       // An event of this iteration may be from before the hold.
       if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) {
-        parkSession(loop, session);
+        parkSession(session);
       }
       return;
     default:
       // The server closed the connection before the client sent its startup packet.
-      if (events & ~POLL_EVENT.writable) closeRouterSession(loop, session);
+      if (events & ~POLL_EVENT.writable) session.close();
   }
 }
 
-function onConnected(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): void {
-  if (!loop.sockets.isConnected(server.fd)) return failConnect(loop, session);
-  const waitedMs = loop.nowMs - session.routingSinceMs;
-  const { counters } = loop;
-  counters.longestWaitEverMs = Math.max(counters.longestWaitEverMs, waitedMs);
-  const { from, portKind, target } = session;
-  logRateLimited(loop, "debug", "A session begins", {
-    client: from,
-    door: portKind,
-    member: target?.member ?? 0,
-  });
-  if (!session.hasTls && !session.hasAgreedToTls) {
-    return forwardStartup(loop, session, server);
-  }
-  runSessionScript(
-    loop,
-    session,
-    "connecting",
-    beginServerTls(loop, session, server),
+function onConnected(session: Session, server: Socket): void {
+  const { loop: { libc, counters, nowMs }, portKind, hasTls } = session;
+  const { member, name } = present(session.target, "a target");
+  if (!libc.isConnected(server.fd)) return failConnect(session);
+  counters.longestWaitEverMs = Math.max(
+    counters.longestWaitEverMs,
+    nowMs - session.routingSinceMs,
   );
+  session.log("debug", "A session begins", { door: portKind, member });
+  if (!hasTls && !session.hasAgreedToTls) {
+    return forwardStartup(session, server);
+  }
+  function* beginTls(): RouterScript<void> {
+    try {
+      yield* server.requestTls();
+      if (hasTls) yield* server.handshake(name);
+    } catch (error) {
+      session.script = null;
+      return failConnect(session, messageOf(error));
+    }
+    forwardStartup(session, server);
+  }
+  session.run("connecting", beginTls());
 }
 
-function* beginServerTls(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): RouterScript<void> {
-  try {
-    yield* requestTls(loop, server);
-    if (session.hasTls) {
-      yield* handshakeTls(
-        loop,
-        server,
-        present(session.target, "a target").name,
-      );
-    }
-  } catch (error) {
-    session.script = null;
-    return failConnect(loop, session, messageOf(error));
-  }
-  forwardStartup(loop, session, server);
+/** Tries another server after a failed connect. Nothing has been sent to the client yet. */
+export function failConnect(session: Session, why = ""): void {
+  if (session.target) noteFailure(session, session.target);
+  if (why !== "") session.connectError += `: ${why}`;
+  session.disconnectServer();
+  connectToTarget(session);
+}
+
+function noteFailure(
+  session: Session,
+  { member, host, port }: RoutingTarget,
+): void {
+  session.failed = [...session.failed, member];
+  session.connectError =
+    `node ${member} can't be reached at ${host} port ${port}`;
 }
 
 /** The startup packet for a session's present server. On a primary, the read-only port gives no right to write. */
 export function startupPacketFor(
-  { portKind, target }: RouterSession,
+  { portKind, target }: Session,
   { startup, login }: ReadableSession,
 ): RawText {
   return portKind === "read_only" && target?.epoch &&
@@ -206,170 +192,287 @@ export function startupPacketFor(
     : startup;
 }
 
-/** Forwards the client's first packet. The socket's send buffer is empty, so all of it fits. */
-export function forwardStartup(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): void {
-  const { asksEncryption, readable } = session;
-  const login = readable?.login ?? null;
-  const encryption = readable === null || session.hasTls ? "tls" : "none";
-  const verdict = asksEncryption
-    ? null
-    : judgeClient(loop, session, encryption, login);
-  if (verdict?.kind === "refused") {
-    return refuseByHba(loop, session, verdict.why);
-  }
+/** Checks the client's real address against pg_hba.conf. Without `encryption` it is that of a readable session. */
+export function judgeClient(
+  { loop, from, target, server, readable, hasTls }: Session,
+  encryption: RelayedConnection["encryption"] = readable && !hasTls
+    ? "none"
+    : "tls",
+): HbaVerdict {
+  const { host, member } = present(target, "a target");
+  return loop.access.judge({
+    client: from.host,
+    seen: loop.libc.ownAddress(present(server, "a server").fd).host,
+    server: host,
+    hbaVersions: loop.table.hbaVersions[member] ?? null,
+    encryption,
+    login: readable?.login ?? null,
+  }, loop.nowMs);
+}
+
+function refuseByHba(session: Session, why: string): void {
+  session.disconnectServer();
+  refuseClient(session, "not_allowed", why);
+}
+
+/** Forwards the client's first packet. */
+export function forwardStartup(session: Session, server: Socket): void {
+  const { loop, asksEncryption, readable, held } = session;
+  const verdict = asksEncryption ? null : judgeClient(session);
+  if (verdict?.kind === "refused") return refuseByHba(session, verdict.why);
   const needsProof = verdict?.needsProof ?? false;
-  if (needsProof && session.held.length > (readable?.startup.length ?? 0)) {
+  if (needsProof && held.length > (readable?.startup.length ?? 0)) {
     return refuseByHba(
-      loop,
       session,
       "the client has sent a message before it was asked for a password",
     );
   }
-  const held = readable === null ? session.held : bytesOfRawText(
-    startupPacketFor(session, readable) +
-      rawTextOf(session.held, readable.startup.length),
-  );
+  const bytes = readable
+    ? bytesOfRawText(
+      startupPacketFor(session, readable) +
+        rawTextOf(held, readable.startup.length),
+    )
+    : held;
   session.held = NOTHING_HELD;
   session.lastTrafficMs = loop.nowMs;
-  const sent = loop.sockets.send(server.fd, held, held.length);
-  if (sent !== held.length) return closeRouterSession(loop, session);
-  loop.counters.bytes[0] = (loop.counters.bytes[0] ?? 0) + sent;
+  if (!server.sendAtOnce(bytes)) return session.close();
+  loop.bytes[0] = (loop.bytes[0] ?? 0) + bytes.length;
   if (asksEncryption) {
-    session.stage = "asking";
-    session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-    return setPollInterest(loop, server, POLL_EVENT.readable);
-  }
-  if (session.hasTls || needsProof) {
-    beginLogin(loop, session, server, needsProof);
-  } else startRelay(loop, session, server);
+    session.enter("asking");
+    server.watch(POLL_EVENT.readable);
+  } else if (session.hasTls || needsProof) {
+    session.run("negotiating", logIn(session, server, needsProof));
+  } else startRelay(session, server);
 }
-
-/** Checks the client's real address against pg_hba.conf. */
-export function judgeClient(
-  loop: RouterLoop,
-  session: RouterSession,
-  encryption: RelayedConnection["encryption"],
-  login: Login | null,
-): HbaVerdict {
-  const { host, member } = present(session.target, "a target");
-  return loop.access.judge({
-    client: session.host,
-    seen: loop.sockets.ownAddress(present(session.server, "a server").fd).host,
-    server: host,
-    hbaVersions: loop.table.hbaVersions[member] ?? null,
-    encryption,
-    login,
-  }, loop.nowMs);
-}
-
-function refuseByHba(
-  loop: RouterLoop,
-  session: RouterSession,
-  why: string,
-): void {
-  disconnectServer(loop, session);
-  refuseClient(loop, session, "not_allowed", why);
-}
-
-const TAKES_GSS = "G".charCodeAt(0);
-const ONE_BYTE = new Uint8Array(1);
 
 /** Handles the response to an encryption request. The encryption passes through, or the client goes on in clear. */
-function onEncryptionAnswer(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): void {
-  const got = loop.sockets.receive(server.fd, ONE_BYTE);
-  if (got === -1) return;
+function onEncryptionAnswer(session: Session, server: Socket): void {
   const { client } = session;
-  const [answer] = ONE_BYTE;
-  if (got === 1 && answer !== REFUSES_ENCRYPTION) {
-    const encryption = answer === TAKES_GSS ? "gss" : "tls";
-    const verdict = judgeClient(loop, session, encryption, null);
-    if (verdict.kind === "refused") {
-      return refuseByHba(loop, session, verdict.why);
-    }
+  const answer = new Uint8Array(1);
+  const got = server.receive(answer);
+  if (got === WOULD_BLOCK) return;
+  if (got !== 1) return session.close();
+  const isEncrypted = answer[0] !== ENCRYPTION_ANSWER.none;
+  if (isEncrypted) {
+    const isGss = answer[0] === ENCRYPTION_ANSWER.gss;
+    const verdict = judgeClient(session, isGss ? "gss" : "tls");
+    if (verdict.kind === "refused") return refuseByHba(session, verdict.why);
     // GSS sends no certificate, so one long message less is expected.
-    if (encryption === "gss") session.longResponses = 1;
+    if (isGss) session.longResponses = 1;
   }
-  if (got !== 1 || loop.sockets.send(client.fd, ONE_BYTE, 1) !== 1) {
-    return closeRouterSession(loop, session);
-  }
-  if (answer !== REFUSES_ENCRYPTION) {
-    return startRelay(loop, session, server);
-  }
-  session.stage = "opening";
-  session.deadlineMs = loop.nowMs + loop.settings.startupTimeoutMs;
-  setPollInterest(loop, server, HANGUP_ONLY);
-  setPollInterest(loop, client, POLL_EVENT.readable);
+  if (!client.sendAtOnce(answer)) return session.close();
+  if (isEncrypted) return startRelay(session, server);
+  session.enter("opening");
+  server.watch(POLL_EVENT.peerEnded);
+  client.watch(POLL_EVENT.readable);
 }
 
-/** Tries another server after a failed connect. Nothing has been sent to the client yet. */
-export function failConnect(
-  loop: RouterLoop,
-  session: RouterSession,
-  why = "",
-): void {
-  const { target } = session;
-  if (target) noteFailure(session, target);
-  if (why !== "") session.connectError += `: ${why}`;
-  disconnectServer(loop, session);
-  connectToTarget(loop, session);
-}
-
-function noteFailure(
-  session: RouterSession,
-  { member, host, port }: RoutingTarget,
-): void {
-  session.failed = [...session.failed, member];
-  session.connectError =
-    `node ${member} can't be reached at ${host} port ${port}`;
-}
-
-/** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
-function rerouteSession(loop: RouterLoop, session: RouterSession): void {
-  if (session.readable?.move) return parkSession(loop, session);
-  if (session.stage === "connecting") {
-    session.script = null;
-    disconnectServer(loop, session);
-    return connectToTarget(loop, session);
-  }
-  if (isHolding(loop.stop) && !session.hasLogin) {
-    const why = session.stage === "open" ? "open_transaction" : "unreadable";
-    return endUnmovedSession(
-      loop,
-      session,
-      knownObstacle(loop, session) ?? new MoveObstacle(why),
+/** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
+function* logIn(
+  session: Session,
+  socket: Socket,
+  needsProof: boolean,
+): RouterScript<void> {
+  const { loop, readable, from, hasTls } = session;
+  const [client, server] = [
+    session.lineTo(session.client),
+    session.lineTo(socket),
+  ];
+  try {
+    let first = yield* server.receive();
+    // The server may first say which version of the protocol it speaks.
+    if (first.type === "v") {
+      yield* client.send(encodeRawMessage("v", first.body));
+      first = yield* server.receive();
+    }
+    const { type } = first;
+    let { body } = first;
+    if (type === "E" && body.includes("client certificate")) {
+      const hint =
+        `The router passes a client's certificate on if the host name begins with "${loop.settings.passthroughName}.".`;
+      body = `${body.slice(0, -1)}H${hint}\0\0`;
+    }
+    if (
+      needsProof && type === "R" &&
+      rawIntegerAt(body) === AUTHENTICATION_CODE.ok
+    ) {
+      throw new Error(
+        `pg_hba.conf asks host "${from.host}" for a password, but not the address from which the server sees the router`,
+      );
+    }
+    let forClient = "";
+    if (!hasTls || !isScramRequest(first)) {
+      forClient = encodeRawMessage(type, body);
+    } else if (readable) {
+      readable.credential = yield* relayScram(
+        client,
+        server,
+        body,
+        (proof) => session.findVerifier(proof),
+      );
+    }
+    startRelay(session, socket);
+    relayText(session, client.unread, false);
+    relayText(session, forClient + server.unread, true);
+  } catch (error) {
+    const isRefused = error instanceof ServerRefusal;
+    // One try: a client that does not read gets no more time.
+    session.client.send(
+      isRefused
+        ? bytesOfRawText(encodeRawMessage("E", error.body))
+        : encodeClientRefusal({
+          code: "28000",
+          message: `pgraft: ${messageOf(error)}`,
+        }),
     );
+    if (!isRefused || !readable) throw error;
+    readable.backend.loginError = error.body;
+    session.close();
   }
-  terminateSession(loop, session, "epoch_over", {
-    code: "08006",
-    message: `pgraft: the connection to the server is lost: ${
-      loop.table.servers.length === 0 && loop.table.why ||
-      "the primary is changing"
-    }`,
-    hint: outcomeHint(session),
-  });
 }
 
 /** Ends or reroutes the sessions that the routing table no longer allows. */
-export function endOldSessions(loop: RouterLoop): void {
+export function endOldSessions(loop: Loop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
-    const { target } = session;
-    endIfPidIsStale(loop, session);
-    if (
-      target === null || session.stage === "cancelling" ||
-      session.stage === "closed"
-    ) continue;
+    endIfPidIsStale(session);
+    const { target, stage } = session;
+    if (target === null || stage === "cancelling" || stage === "closed") {
+      continue;
+    }
     const mayLive = target.epoch === 0
       ? readers.includes(target.member)
       : target.epoch === epoch;
-    if (!mayLive) rerouteSession(loop, session);
+    if (!mayLive) reroute(session);
+  }
+}
+
+/** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
+function reroute(session: Session): void {
+  const { loop: { table, isHolding }, readable, stage } = session;
+  if (readable?.move) return parkSession(session);
+  if (stage === "connecting") {
+    session.script = null;
+    session.disconnectServer();
+    return connectToTarget(session);
+  }
+  if (isHolding && !session.hasLogin) {
+    return endUnmovedSession(
+      session,
+      knownObstacle(session) ??
+        new MoveObstacle(stage === "open" ? "open_transaction" : "unreadable"),
+    );
+  }
+  const why = table.servers.length === 0 && table.why ||
+    "the primary is changing";
+  session.terminate("epoch_over", {
+    code: "08006",
+    message: `pgraft: the connection to the server is lost: ${why}`,
+    hint: session.outcomeHint,
+  });
+}
+
+/** Refuses a client with an ErrorResponse, in a way that lets it display that. */
+export function refuseClient(
+  session: Session,
+  reason: ClientRefusalReason,
+  detail = "",
+): void {
+  const { loop, client, held } = session;
+  loop.counters.refused[reason] += 1;
+  const refusal = refusalOf(session, reason, detail);
+  session.log("info", "The router refused a client", {
+    door: session.portKind,
+    reason,
+    detail: refusal.message,
+  });
+  session.leaveWaitingRoom();
+  function refuseAfterStartup(): void {
+    session.enter("refusing");
+    session.held = encodeClientRefusal(refusal);
+    client.watch(POLL_EVENT.readable);
+  }
+  function* refuseInsideTls(): RouterScript<void> {
+    yield* client.handshake(held);
+    refuseAfterStartup();
+  }
+  if (session.asksEncryption && !session.server) {
+    // Without a certificate of the router's, the client can display an error only after its request is declined.
+    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.none))) {
+      return refuseAfterStartup();
+    }
+  } else if (
+    parseFirstPacket(held).kind === "tls" && !session.hasTls &&
+    reason !== "startup_timeout" && loop.poller.openssl.hasCertificates
+  ) {
+    // The handshake was to pass through. The router makes it instead.
+    return session.run("negotiating", refuseInsideTls());
+  } else client.send(encodeClientRefusal(refusal));
+  session.close();
+}
+
+function refusalOf(
+  { loop, portKind }: Session,
+  reason: ClientRefusalReason,
+  detail: string,
+): ClientRefusal {
+  const { settings, table } = loop;
+  const again = "Try again; pgraft ctl status shows the cluster.";
+  switch (reason) {
+    case "wait_timeout": {
+      const what = portKind === "read_write"
+        ? "no primary takes sessions"
+        : "no node can be read";
+      const why = loop.hasLease
+        ? table.why
+        : "this node has no contact with a majority of the cluster";
+      const because = why === "" ? "" : `: ${why}`;
+      const message = `pgraft: ${what}${because}`;
+      return { code: "57P03", message, hint: again };
+    }
+    case "waiting_full":
+      return {
+        code: "53300",
+        message:
+          `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
+        hint: `${again} The limit is max_waiting in [router].`,
+      };
+    case "logins_full":
+      return {
+        code: "53300",
+        message:
+          `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
+        hint: `${again} The limit is max_logins in [router].`,
+      };
+    case "too_many":
+      return {
+        code: "53300",
+        message:
+          `pgraft: there are ${settings.maxConnections} sessions already`,
+        hint: "The limit is max_connections in [router].",
+      };
+    case "unreachable":
+      return {
+        code: "08006",
+        message: `pgraft: ${detail}`,
+        hint: again,
+      };
+    case "not_allowed":
+      return {
+        code: "28000",
+        message: detail,
+        hint:
+          "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
+      };
+    case "bad_startup":
+      return {
+        code: "08P01",
+        message: `pgraft: not a PostgreSQL client: ${detail}`,
+      };
+    case "startup_timeout":
+      return {
+        code: "08P01",
+        message: "pgraft: no startup packet came in time",
+      };
   }
 }

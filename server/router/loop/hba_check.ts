@@ -1,8 +1,10 @@
+import { Buffer } from "node:buffer";
 import { ipBytes } from "../../../base/mod.ts";
 import {
   findEncryptedHbaBypass,
   findHbaBypass,
   type HbaBypass,
+  type HbaLogin,
   type HbaMatch,
   type HbaOrigin,
   isInNetwork,
@@ -11,7 +13,6 @@ import {
   parseHba,
   type ProxiedLogin,
 } from "../../../pg/protocol/mod.ts";
-import type { Login } from "../wire/startup.ts";
 
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {
@@ -34,19 +35,7 @@ export interface RelayedConnection {
   readonly hbaVersions: readonly number[] | null;
   readonly encryption: ProxiedLogin["encryption"];
   /** Null if the startup packet is encrypted or unreadable. */
-  readonly login: Login | null;
-}
-
-/** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
-export interface HbaCheck {
-  /** Takes the cluster's rules, by version. */
-  setRules(texts: ReadonlyMap<number, string>): void;
-  /**
-   * Whether a proxy may claim this client address in a PROXY header. Local clients skip the check, so a remote proxy
-   * must not claim a local address.
-   */
-  mayClaimAddress(proxy: string, client: string, nowMs: number): boolean;
-  judge(connection: RelayedConnection, nowMs: number): HbaVerdict;
+  readonly login: HbaLogin | null;
 }
 
 /** Whether a client may log in. */
@@ -67,79 +56,86 @@ const INTERFACES_MS = 5000;
 /** The size of the cache of results for unreadable logins. */
 const MAX_ANSWERS = 1000;
 
-/**
- * Creates the pg_hba check.
- *
- * @param settings The rules.
- */
-export function createHbaCheck(settings: HbaCheckSettings): HbaCheck {
-  const ofFile = createRuleCheck(settings, settings.hba);
-  let checks = new Map<number, RuleCheck>();
-  const own: { interfaces: readonly NetworkInterface[]; untilMs: number } = {
-    interfaces: [],
-    untilMs: -Infinity,
-  };
+/** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
+export class HbaCheck {
+  readonly #settings: HbaCheckSettings;
+  readonly #ofFile: RuleCheck;
+  #checks = new Map<number, RuleCheck>();
+  #interfaces: readonly NetworkInterface[] = [];
+  #readAtMs = -Infinity;
 
-  function interfacesAt(nowMs: number): readonly NetworkInterface[] {
-    if (nowMs >= own.untilMs) {
-      own.interfaces = readInterfaces();
-      own.untilMs = nowMs + INTERFACES_MS;
-    }
-    return own.interfaces;
+  constructor(settings: HbaCheckSettings) {
+    this.#settings = settings;
+    this.#ofFile = createRuleCheck(settings, settings.hba);
   }
 
-  return {
-    setRules: (texts) => {
-      checks = new Map([...texts].map(([version, text]) => [
+  /** Takes the cluster's rules, by version. */
+  setRules(texts: ReadonlyMap<number, string>): void {
+    this.#checks = new Map(
+      [...texts].map((
+        [version, text],
+      ) => [
         version,
-        checks.get(version) ?? createRuleCheck(settings, text),
-      ]));
-    },
-    mayClaimAddress: (proxy, client, nowMs) => {
-      const interfaces = interfacesAt(nowMs);
-      const isHere = (host: string): boolean =>
-        isOwn(ipBytes(host) ?? new Uint8Array(), interfaces);
-      return !isHere(client) || isHere(proxy);
-    },
-    judge: (connection, nowMs) => {
-      const refused = (why: string): HbaVerdict => ({ kind: "refused", why });
-      const interfaces = interfacesAt(nowMs);
-      const client = originOf(connection.client, connection.server, interfaces);
-      const seen = originOf(connection.seen, connection.server, interfaces);
-      if (!client || !seen) {
-        return refused(
-          `the router can't check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
-        );
-      }
-      // A local client could also connect to the server directly from this machine's address.
-      if (isOwn(client.address, interfaces)) {
-        return { kind: "admitted", needsProof: false };
-      }
-      const { encryption, login, hbaVersions } = connection;
-      if (hbaVersions === null) {
-        return refused(
-          "the pg_hba rules of the server are changing: try again",
-        );
-      }
-      let needsProof = login !== null;
-      for (const version of hbaVersions) {
-        const { objection, mayTrust } = (checks.get(version) ?? ofFile)({
-          client,
-          seen,
-          encryption,
-        }, login);
-        if (objection) return refused(describeObjection(objection, connection));
-        needsProof &&= !mayTrust;
-      }
-      return { kind: "admitted", needsProof };
-    },
-  };
+        this.#checks.get(version) ?? createRuleCheck(this.#settings, text),
+      ]),
+    );
+  }
+
+  /**
+   * Whether a proxy may claim this client address in a PROXY header. Local clients skip the check, so a remote proxy
+   * must not claim a local address.
+   */
+  mayClaimAddress(proxy: string, client: string, nowMs: number): boolean {
+    const isHere = (host: string): boolean =>
+      isOwn(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
+    return !isHere(client) || isHere(proxy);
+  }
+
+  judge(connection: RelayedConnection, nowMs: number): HbaVerdict {
+    const { server, encryption, login, hbaVersions } = connection;
+    const interfaces = this.#interfacesAt(nowMs);
+    const client = originOf(connection.client, server, interfaces);
+    const seen = originOf(connection.seen, server, interfaces);
+    const refused = (why: string): HbaVerdict => ({ kind: "refused", why });
+    if (!client || !seen) {
+      return refused(
+        `the router can't check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
+      );
+    }
+    // A local client could also connect to the server directly from this machine's address.
+    if (isOwn(client.address, interfaces)) {
+      return { kind: "admitted", needsProof: false };
+    }
+    if (hbaVersions === null) {
+      return refused("the pg_hba rules of the server are changing: try again");
+    }
+    let needsProof = login !== null;
+    for (const version of hbaVersions) {
+      const check = this.#checks.get(version) ?? this.#ofFile;
+      const { objection, mayTrust } = check(
+        { client, seen, encryption },
+        login,
+      );
+      if (objection) return refused(describeObjection(objection, connection));
+      needsProof &&= !mayTrust;
+    }
+    return { kind: "admitted", needsProof };
+  }
+
+  #interfacesAt(nowMs: number): readonly NetworkInterface[] {
+    if (nowMs - this.#readAtMs < INTERFACES_MS) return this.#interfaces;
+    this.#readAtMs = nowMs;
+    return this.#interfaces = Deno.networkInterfaces().flatMap((one) => {
+      const [address, mask] = [ipBytes(one.address), ipBytes(one.netmask)];
+      return address && mask ? { address, mask } : [];
+    });
+  }
 }
 
 /** Checks a client against one set of rules. The login is null if it is encrypted. */
 type RuleCheck = (
-  detour: Omit<ProxiedLogin, "login" | "guarded">,
-  login: Login | null,
+  proxied: Omit<ProxiedLogin, "login" | "guarded">,
+  login: HbaLogin | null,
 ) => { readonly objection: HbaBypass | null; readonly mayTrust: boolean };
 
 function createRuleCheck(
@@ -148,44 +144,31 @@ function createRuleCheck(
 ): RuleCheck {
   const rules = parseHba(`${ownHba}\n${text}`);
   const answers = new Map<string, HbaBypass | null>();
-  return (detour, login) => {
+  return (proxied, login) => {
     if (login !== null) {
-      const proxied = { ...detour, login, guarded };
+      const whole = { ...proxied, login, guarded };
       return {
-        objection: findHbaBypass(rules, proxied),
-        mayTrust: mayTrustClient(rules, proxied),
+        objection: findHbaBypass(rules, whole),
+        mayTrust: mayTrustClient(rules, whole),
       };
     }
     const key =
-      [detour.client, detour.seen].flatMap((origin) =>
+      [proxied.client, proxied.seen].flatMap((origin) =>
         rules.map(({ address }) => matchHbaAddress(address, origin)[0])
-      ).join("") + detour.encryption;
-    const known = answers.get(key);
-    if (known !== undefined) return { objection: known, mayTrust: true };
-    const answer = findEncryptedHbaBypass(rules, detour);
-    if (answers.size >= MAX_ANSWERS) answers.clear();
-    answers.set(key, answer);
-    return { objection: answer, mayTrust: true };
+      ).join("") + proxied.encryption;
+    if (!answers.has(key)) {
+      if (answers.size >= MAX_ANSWERS) answers.clear();
+      answers.set(key, findEncryptedHbaBypass(rules, proxied));
+    }
+    return { objection: answers.get(key) ?? null, mayTrust: true };
   };
-}
-
-function readInterfaces(): NetworkInterface[] {
-  return Deno.networkInterfaces().flatMap(({ address, netmask }) => {
-    const [own, mask] = [ipBytes(address), ipBytes(netmask)];
-    return own && mask ? [{ address: own, mask }] : [];
-  });
 }
 
 function isOwn(
   address: Uint8Array,
   interfaces: readonly NetworkInterface[],
 ): boolean {
-  return interfaces.some((one) => isSame(one.address, address));
-}
-
-function isSame(one: Uint8Array, other: Uint8Array): boolean {
-  return one.length === other.length &&
-    one.every((byte, at) => byte === other[at]);
+  return interfaces.some((one) => Buffer.compare(one.address, address) === 0);
 }
 
 /**
@@ -215,7 +198,7 @@ function originOf(
   );
   return {
     address,
-    isSameHost: fit(isSame(address, at)),
+    isSameHost: fit(Buffer.compare(address, at) === 0),
     isSameNet: fit(isIn(shared), "maybe"),
   };
 }

@@ -1,53 +1,25 @@
 import { formatHostPort, type HostPort, type Lsn } from "../../../base/mod.ts";
-import type { MemberId } from "../../../pg/cluster/mod.ts";
+import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
-import type { RoutingTable, RoutingTarget } from "../route_table.ts";
-import type { PasswordProof } from "../scripts/scram.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import type { Routes } from "../route_table.ts";
+import type { PasswordProof } from "../scripts/log_in.ts";
+import type { CancelRequest } from "../wire/startup.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
-import type { RouterCertificates } from "./tls_sockets.ts";
+import type { RouterCertificates } from "./openssl.ts";
+import type { PortKind, SharedMemory } from "./shared_state.ts";
 
-/** Which port a client came through. */
-export type PortKind = "read_write" | "read_only";
+/** `[router]`, without the settings that only decide the routing table. */
+export type RouterSettings = Omit<
+  NodeConfig["router"],
+  "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader"
+>;
 
-/** The port kinds, in reporting order. */
-export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
-
-/** Router settings. Times are in milliseconds. */
-export interface LoopSettings {
-  /** The listen address of each port; null if disabled. */
+export interface LoopSettings
+  extends Omit<RouterSettings, "readWrite" | "readOnly"> {
+  /** The IP address of each port; null if it is disabled, or this loop does not listen. */
   readonly listen: Readonly<Record<PortKind, HostPort | null>>;
-  /** The servers' client authentication rules. */
   readonly access: HbaCheckSettings;
-  /** The maximum number of threads. */
-  readonly threads: number;
-  /** The maximum number of sessions. */
-  readonly maxConnections: number;
-  /** The maximum number of sessions in the waiting room. */
-  readonly maxWaiting: number;
-  /** How long a session may stay in the waiting room. */
-  readonly waitTimeoutMs: number;
-  /** How long a client may take to send its startup packet. */
-  readonly startupTimeoutMs: number;
-  /** The timeout for connecting to a server. */
-  readonly connectTimeoutMs: number;
-  /** Ends a session without traffic after this time; 0 disables it. */
-  readonly idleTimeoutMs: number;
-  /** Ends a session if one side reads none of its pending data for this time; 0 disables it. */
-  readonly stallTimeoutMs: number;
-  /** Whether a load balancer sends the client's address in a PROXY header. */
-  readonly proxyProtocol: boolean;
-  /** How long a planned stop waits for a moment without long transactions. */
-  readonly quietTimeoutMs: number;
-  /** How long new statements are then held while open transactions end. */
-  readonly holdTimeoutMs: number;
-  /** Whether the router ends clients' TLS. */
-  readonly tls: "terminate" | "passthrough";
-  /** TLS passes through for a server name with this first label. */
-  readonly passthroughName: string;
-  /** Custom settings that a session may have, although nothing names them. */
-  readonly sessionSettings: readonly string[];
-  /** What the reads of a read-only session see, unless the session says otherwise. */
-  readonly readAfter: "off" | "latest";
 }
 
 /** What a router asks of a node, which can reach the agents. The answer is null if none could be had. */
@@ -72,6 +44,14 @@ export type LoopQuestion =
   /** The other routers' {@linkcode CancelLookupResult}, as JSON. */
   | ({ readonly kind: "cancel" } & CancelRequest);
 
+/** A cancel request that a loop holds until it knows whether the backend on the primary waits for standbys. */
+export interface HeldCancel {
+  readonly kind: "held_cancel";
+  readonly member: MemberId;
+  readonly epoch: Epoch;
+  readonly pid: number;
+}
+
 /** What is asked of a router about its sessions. */
 export type SessionQuery =
   /** Whether those on the primary could move. */
@@ -92,18 +72,32 @@ export interface SessionAnswer extends CancelLookupResult {
 export function mergeSessionAnswers(
   parts: readonly SessionAnswer[],
 ): SessionAnswer {
-  const verdicts = Map.groupBy(
-    parts.flatMap(({ survey }) => survey),
-    ({ text }) => text,
-  );
   return {
-    survey: [...verdicts.values()].map((same) =>
-      same.reduce((sum, { count }) => ({ ...sum, count: sum.count + count }))
+    survey: sumCounts(
+      parts.flatMap(({ survey }) => survey),
+      ({ text }) => text,
     ),
     clients: Object.assign({}, ...parts.map(({ clients }) => clients)),
     isTaken: parts.some(({ isTaken }) => isTaken),
     members: [...new Set(parts.flatMap(({ members }) => members))],
   };
+}
+
+/** Adds up the counts of the items that have the same key. */
+export function sumCounts<T extends { readonly count: number }>(
+  items: readonly T[],
+  keyOf: (item: T) => string,
+): T[] {
+  return [...Map.groupBy(items, keyOf).values()].map((same) =>
+    same.reduce((sum, { count }) => ({ ...sum, count: sum.count + count }))
+  );
+}
+
+export function sumSessions(counts: readonly TargetCount[]): TargetCount[] {
+  return sumCounts(
+    counts,
+    ({ portKind, member, epoch }) => `${portKind} ${member} ${epoch}`,
+  );
 }
 
 /** The answer of a router without sessions. */
@@ -142,46 +136,39 @@ export interface RouteLease {
   readonly renewMs: number;
 }
 
-/** A parsed cancel request. */
-export interface CancelRequest {
-  readonly pid: number;
-  /** In hexadecimal digits. */
-  readonly key: string;
-}
-
 /** Whether a router has carried out a cancel request; if not, the servers on which it has sessions with unknown keys. */
 export interface CancelLookupResult {
   readonly isTaken: boolean;
   readonly members: readonly MemberId[];
 }
 
+/** The first message to a router thread. */
+export interface LoopStart {
+  readonly settings: LoopSettings;
+  /** Loop 0 listens. */
+  readonly index: number;
+  readonly memory: SharedMemory;
+  /** The eventfds that count its commands, and the clients that are handed to it. */
+  readonly wakeFd: number;
+  readonly handFd: number;
+}
+
+/** What the main thread asks of all loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. */
+export type LoopRequest = SessionQuery | { readonly kind: "stats" };
+
 /** A command from the main thread to a router thread. */
 export type ThreadCommand =
-  /** The routing table, with host names resolved. */
-  | {
-    readonly kind: "table";
-    readonly table: RoutingTable;
-    /** The pg_hba rules that the table names, by version. */
-    readonly hba: ReadonlyMap<number, string>;
-  }
+  /** The host names in the table are resolved. */
+  | ({ readonly kind: "table" } & Routes)
   | ({ readonly kind: "lease" } & RouteLease)
   | { readonly kind: "drain"; readonly isDrained: boolean }
-  /** The verdict on a held cancel request. */
-  | {
-    readonly kind: "cancel";
-    readonly id: number;
-    readonly verdict: CancelVerdict;
-  }
-  /** What the other loops and routers have done with a cancel request that this loop has no session for. */
-  | ({ readonly kind: "sought"; readonly id: number } & CancelLookupResult)
-  | { readonly kind: "stats"; readonly sequence: number }
-  | {
-    readonly kind: "query";
-    readonly sequence: number;
-    readonly query: SessionQuery;
-  }
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }
+  | {
+    readonly kind: "request";
+    readonly id: number;
+    readonly request: LoopRequest;
+  }
   /** The answer to a question; null if none could be had. */
   | {
     readonly kind: "answer";
@@ -190,53 +177,39 @@ export type ThreadCommand =
   }
   | { readonly kind: "stop" };
 
-/**
- * `at_once`: the backend was not waiting. `after_wait`: its wait for standbys has ended. `over`: its epoch has ended.
- */
+/** The answer to a {@linkcode HeldCancel}. `at_once`: the backend was not waiting. `after_wait`: its wait for standbys has ended. `over`: its epoch has ended. */
 export type CancelVerdict = "at_once" | "after_wait" | "over";
 
 /** An event from a router thread to the main thread. */
 export type ThreadEvent =
   /** The thread is ready for its start message. */
-  | { readonly kind: "here" }
+  | { readonly kind: "loaded" }
   | { readonly kind: "ready"; readonly ports: ListeningPorts }
-  | { readonly kind: "failed"; readonly why: string }
+  /** `why` is null unless it has failed. */
+  | { readonly kind: "stopped"; readonly why: string | null }
   /** The number of clients calls for another thread. */
   | { readonly kind: "crowded" }
   /** A session needs the primary, and the route lease is due for renewal. */
-  | { readonly kind: "wanted" }
+  | { readonly kind: "renew_lease" }
   | {
-    readonly kind: "stats";
-    readonly sequence: number;
-    readonly stats: RouterStats;
+    readonly kind: "reply";
+    readonly id: number;
+    readonly reply: RouterStats | SessionAnswer;
   }
   | {
     readonly kind: "question";
     readonly id: number;
-    readonly question: LoopQuestion;
+    readonly question: LoopQuestion | HeldCancel;
   }
   | { readonly kind: "progress"; readonly progress: StopProgress }
-  /** Requests a verdict on a cancel request for a session on the primary. */
-  | {
-    readonly kind: "cancel";
-    readonly id: number;
-    readonly target: RoutingTarget;
-    readonly pid: number;
-  }
-  /** Hands a cancel request to the other loops and routers. */
-  | ({ readonly kind: "seek"; readonly id: number } & CancelRequest)
-  | {
-    readonly kind: "result";
-    readonly sequence: number;
-    readonly result: SessionAnswer;
-  }
   | {
     readonly kind: "log";
-    readonly level: "debug" | "info" | "warning";
+    readonly level: LoopLogLevel;
     readonly message: string;
-    readonly fields: Readonly<Record<string, unknown>>;
-  }
-  | { readonly kind: "stopped" };
+    readonly fields: Record<string, unknown>;
+  };
+
+export type LoopLogLevel = "debug" | "info" | "warning";
 
 /** The number of each listening port; null if disabled. */
 export type ListeningPorts = Readonly<Record<PortKind, number | null>>;
@@ -286,8 +259,8 @@ export const SESSION_END_REASONS = [
 export type SessionEndReason = typeof SESSION_END_REASONS[number];
 
 /** The number of sessions from one port to one server. */
-export interface TargetCount {
-  readonly door: PortKind;
+interface TargetCount {
+  readonly portKind: PortKind;
   readonly member: number;
   /** 0 for a standby. */
   readonly epoch: number;

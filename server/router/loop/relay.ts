@@ -1,315 +1,49 @@
-import { parseLsn, present } from "../../../base/mod.ts";
-import { isCancellingRole } from "../route_table.ts";
-import { STALE_STATEMENT } from "../scripts/inspect_session.ts";
-import { parseBackendMessages } from "../wire/backend_parser.ts";
+/**
+ * Relays the packets of an open session. This is the hot path: it allocates nothing for an ordinary packet.
+ *
+ * @module
+ */
+import { parseLsn } from "../../../base/mod.ts";
 import {
   bytesOfRawText,
   encodeRawMessage,
+  errorResponse,
   rawIntegerAt,
   type RawText,
   rawTextOf,
-} from "../wire/framing.ts";
-import {
-  discountCopySyncs,
-  isConversationIdle,
-  parseFrontendMessages,
-} from "../wire/frontend_parser.ts";
-import {
-  READ_AFTER_SETTING,
-  type StatementNotes,
-} from "../wire/hidden_state.ts";
+  READY_FOR_QUERY,
+} from "../../../pg/protocol/mod.ts";
+import { STALE_STATEMENT } from "../scripts/inspect_session.ts";
+import { credentialOf } from "../scripts/log_in.ts";
+import { type HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
+import { MessageFraming } from "../wire/parsers.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
-import { POLL_EVENT } from "./sockets.ts";
-import {
-  askMainThread,
-  closeRouterSession,
-  type Endpoint,
-  type RouterLoop,
-  type RouterSession,
-  setPollInterest,
-} from "./state.ts";
-import {
-  skipCancelledRequest,
-  terminateSession,
-  trackLogin,
-} from "./termination.ts";
+import { SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
+import { CONNECTION_LOST, POLL_EVENT, type Socket } from "./sockets.ts";
+import type { ReadableSession, Session } from "./state.ts";
 
-/** The epoll interest for a connection that is not being read: only its closing. */
-export const HANGUP_ONLY: number = POLL_EVENT.peerEnded;
-/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
-const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
+/**
+ * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
+ * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65
+ * and 115, and finally 491.
+ */
+const LONG_RESPONSE_BYTES = 300;
+/** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
+const TLS_LONG_RESPONSES = 2;
 
-/** Starts relaying in both directions. */
-export function startRelay(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-): void {
-  session.stage = "open";
-  session.lastTrafficMs = loop.nowMs;
-  // The client's first packet may have been forwarded already.
-  session.hasAsked = true;
-  // The end of an encrypted login may go undetected, so a deadline releases its login slot.
-  session.deadlineMs = session.parser === null
-    ? loop.nowMs + loop.settings.startupTimeoutMs
-    : Infinity;
-  const { stallTimeoutMs } = loop.settings;
-  if (stallTimeoutMs > 0) {
-    loop.sockets.setUserTimeout(session.client.fd, stallTimeoutMs);
-    loop.sockets.setUserTimeout(server.fd, stallTimeoutMs);
-  }
-  setPollInterest(loop, session.client, POLL_EVENT.readable);
-  setPollInterest(loop, server, POLL_EVENT.readable);
-}
-
-/** Goes on relaying after a script or a hold, first with what was read meanwhile. */
-export function resumeRelay(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-  forClient: RawText,
-): void {
-  startRelay(loop, session, server);
-  relayText(loop, session, forClient, true);
-  relayUnsent(loop, session);
-}
-
-function relayUnsent(loop: RouterLoop, session: RouterSession): void {
-  const { readable } = session;
-  if (!readable) return;
-  const { unsent } = readable;
-  readable.unsent = "";
-  relayText(loop, session, unsent, false);
-}
-
-/** Handles events on a session's client socket. */
-export function onClientEvents(
-  loop: RouterLoop,
-  session: RouterSession,
-  events: number,
-): void {
-  const { server, client } = session;
-  if (server) onEndpointEvents(loop, session, events, client, server, false);
-}
-
-/** Handles events on a session's server socket. */
-export function onServerEvents(
-  loop: RouterLoop,
-  session: RouterSession,
-  events: number,
-): void {
-  const { server, client } = session;
-  if (server) onEndpointEvents(loop, session, events, server, client, true);
-}
-
-function onEndpointEvents(
-  loop: RouterLoop,
-  session: RouterSession,
-  events: number,
-  from: Endpoint,
-  to: Endpoint,
-  isServer: boolean,
-): void {
-  if (events & POLL_EVENT.writable) {
-    flush(loop, session, from, to);
-    if (session.stage !== "open") return;
-  }
-  if (events & POLL_EVENT.readable) forward(loop, session, from, to, isServer);
-  else if (events & (POLL_EVENT.broken | POLL_EVENT.hungUp)) {
-    closeRouterSession(loop, session);
-  }
-}
-
-/** Reads one side, and relays what has come. */
-function forward(
-  loop: RouterLoop,
-  session: RouterSession,
-  from: Endpoint,
-  to: Endpoint,
-  isServer: boolean,
-): void {
-  if (!isServer && session.readable?.skipped) {
-    skipCancelledRequest(loop, session);
-    return relayUnsent(loop, session);
-  }
-  if (!isServer && loop.onTraffic?.(session)) return;
-  const got = loop.sockets.receive(from.fd, loop.buffer);
-  if (got === 0) return forwardHalfClose(loop, session, from, to);
-  if (got === -2) return closeRouterSession(loop, session);
-  if (got === -1) return;
-  relayBytes(loop, session, loop.buffer, got, isServer);
-  if (isServer && session.stage === "open") loop.onTraffic?.(session);
-}
-
-/** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
-function relayBytes(
-  loop: RouterLoop,
-  session: RouterSession,
-  bytes: Uint8Array,
-  got: number,
-  isServer: boolean,
-): void {
-  const { client, server, readable, parser } = session;
-  if (server === null) return;
-  const { counters } = loop;
-  session.lastTrafficMs = loop.nowMs;
-  const at = isServer ? 1 : 0;
-  counters.bytes[at] = (counters.bytes[at] ?? 0) + got;
-  const size = parseTraffic(loop, session, bytes, got, isServer);
-  if (session.hasLogin) trackLogin(loop, session, isServer, got);
-  if (!isServer) {
-    const isGated = session.stage === "open" && gateStatement(loop, session);
-    if (session.stage !== "open") return;
-    return send(loop, session, client, server, bytes, size, isGated);
-  }
-  if (readable?.untold || parser?.errors?.length) {
-    sendAmended(loop, session, server, rawTextOf(bytes, 0, size));
-  } else send(loop, session, server, client, bytes, size, false);
-  if (size < got && session.stage === "open") {
-    terminateSession(loop, session, "cancelled_wait");
-  }
-}
-
-function sendAmended(
-  loop: RouterLoop,
-  session: RouterSession,
-  server: Endpoint,
-  answer: RawText,
-): void {
-  const readable = present(session.readable, "a moved session's messages");
-  const { text, isLost } = amendErrors(
-    answer,
-    session.parser?.errors?.splice(0) ?? [],
-  );
-  const bytes = bytesOfRawText(readable.untold + text);
-  readable.untold = "";
-  send(loop, session, server, session.client, bytes, bytes.length, false);
-  if (isLost && session.stage === "open") {
-    terminateSession(loop, session, "lost_state");
-  }
-}
-
-/** Sends as many bytes as the other side accepts, and none while they are gated. */
-function send(
-  loop: RouterLoop,
-  session: RouterSession,
-  from: Endpoint,
-  to: Endpoint,
-  bytes: Uint8Array,
-  size: number,
-  isGated: boolean,
-): void {
-  const sent = size === 0 || isGated
-    ? 0
-    : loop.sockets.send(to.fd, bytes, size);
-  if (sent === size) return;
-  if (sent === -2) return closeRouterSession(loop, session);
-  // Backpressure: stop reading until the other side has accepted the rest.
-  to.pending = new Uint8Array(bytes.subarray(sent, size));
-  to.lastWriteMs = loop.nowMs;
-  if (!isGated) setPollInterest(loop, to, to.interest | POLL_EVENT.writable);
-  setPollInterest(loop, from, from.interest & ~POLL_EVENT.readable);
-}
-
-/** Returns how many of the bytes may be forwarded. */
-function parseTraffic(
-  loop: RouterLoop,
-  session: RouterSession,
-  bytes: Uint8Array,
-  got: number,
-  isServer: boolean,
-): number {
-  const { parser, readable } = session;
-  if (parser === null || readable === null) return got;
-  const { frontend } = readable;
-  if (isServer) {
-    const size = parseBackendMessages(parser, bytes, got);
-    discountCopySyncs(frontend, parser);
-    readable.hasNewStyle ||= parser.hasNewStyle && frontend.hasPrepared;
-    parser.hasNewStyle = false;
-    return size;
-  }
-  if (isConversationIdle(frontend, parser)) session.busySinceMs = loop.nowMs;
-  readable.inspected = null;
-  parseFrontendMessages(frontend, bytes, got);
-  // Anybody can send a statement before a login has succeeded.
-  if (frontend.notes && parser.readyCount > 0) {
-    checkStatementNotes(loop, session, frontend.notes);
-  }
-  return got;
-}
-
-/** Relays what a script has read and not used. */
-export function relayText(
-  loop: RouterLoop,
-  session: RouterSession,
-  text: RawText,
-  isServer: boolean,
-): void {
-  if (text === "" || session.stage !== "open") return;
-  relayBytes(loop, session, bytesOfRawText(text), text.length, isServer);
-}
-
-/** Forwards a half-close. The other direction stays open. */
-function forwardHalfClose(
-  loop: RouterLoop,
-  session: RouterSession,
-  from: Endpoint,
-  to: Endpoint,
-): void {
-  from.hasEnded = true;
-  setPollInterest(loop, from, from.interest & ~POLL_EVENT.readable);
-  if (to.pending !== null) return;
-  endWriting(loop, session, from, to);
-}
-
-function endWriting(
-  loop: RouterLoop,
-  session: RouterSession,
-  from: Endpoint,
-  to: Endpoint,
-): void {
-  if (to.hasEnded && from.pending === null) {
-    return closeRouterSession(loop, session);
-  }
-  loop.sockets.endWriting(to.fd);
-}
-
-/** Writes pending bytes to `to`. Resumes reading `from` once all are written. */
-function flush(
-  loop: RouterLoop,
-  session: RouterSession,
-  to: Endpoint,
-  from: Endpoint,
-): void {
-  const { pending } = to;
-  if (pending === null) return;
-  const sent = loop.sockets.send(to.fd, pending, pending.length);
-  if (sent === -2) return closeRouterSession(loop, session);
-  if (sent > 0) {
-    to.lastWriteMs = loop.nowMs;
-    session.lastTrafficMs = loop.nowMs;
-  }
-  if (sent < pending.length) {
-    to.pending = pending.subarray(sent);
-    return;
-  }
-  to.pending = null;
-  setPollInterest(loop, to, to.interest & ~POLL_EVENT.writable);
-  if (from.hasEnded) endWriting(loop, session, from, to);
-  else setPollInterest(loop, from, from.interest | POLL_EVENT.readable);
-}
+const CANCELLED = bytesOfRawText(
+  errorResponse({
+    severity: "ERROR",
+    sqlState: "57014",
+    message: "canceling statement due to user request",
+  }),
+);
 
 // A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
-// clients never notice. This is what happens when one does.
+// clients never notice. These are for one that does.
 
-/** Drivers know this error by its code and routine, and prepare the statement again. */
-const STALE_PLAN = encodeRawMessage({
-  type: "E",
-  body: "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
-    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
-});
-
+/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
+const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 /** Ends a moved session that asks for a sequence's value. */
 const LOST_SEQUENCE_VALUE: ClientRefusal = {
   code: "57P01",
@@ -318,78 +52,275 @@ const LOST_SEQUENCE_VALUE: ClientRefusal = {
   hint: "Connect again. Earlier statements have had their effect.",
 };
 
-/**
- * Amends the errors in a moved session's answer.
- *
- * @param text What the server has sent.
- * @param errors The offsets of its errors.
- * @returns What the client gets, and whether the session must end after that.
- */
-function amendErrors(
-  text: RawText,
-  errors: readonly number[],
-): { text: RawText; isLost: boolean } {
-  let [amended, copied] = ["", 0];
-  for (const start of errors) {
-    const end = start + 1 + rawIntegerAt(text, start + 1);
-    const error = text.slice(start, end);
-    if (NO_SEQUENCE_VALUE.test(error)) {
-      const fatal = rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE));
-      return {
-        text: amended + text.slice(copied, start) + fatal,
-        isLost: true,
-      };
+/** Drivers know this error by its code and routine, and prepare the statement again. */
+const STALE_PLAN = encodeRawMessage(
+  "E",
+  "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
+    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
+);
+
+export function startRelay(session: Session, server: Socket): void {
+  const { loop: { libc, nowMs, settings }, client, readable } = session;
+  // The end of an encrypted login may go undetected, so a deadline releases its login slot.
+  session.enter("open", readable ? Infinity : settings.startupTimeoutMs);
+  session.lastTrafficMs = nowMs;
+  // The client's first packet may have been forwarded already.
+  session.hasAsked = true;
+  for (const socket of [client, server]) {
+    if (settings.stallTimeoutMs > 0) {
+      libc.setUserTimeout(socket.fd, settings.stallTimeoutMs);
     }
-    if (!error.includes(STALE_STATEMENT)) continue;
-    amended += text.slice(copied, start) + STALE_PLAN;
+    socket.watch(POLL_EVENT.readable);
+  }
+}
+
+/** Goes on relaying after a script or a hold, first with what was read meanwhile. */
+export function resumeRelay(
+  session: Session,
+  server: Socket,
+  forClient: RawText = "",
+): void {
+  startRelay(session, server);
+  relayText(session, forClient, true);
+  relayUnsent(session);
+}
+
+function relayUnsent(session: Session): void {
+  const { readable } = session;
+  if (!readable) return;
+  const { unsent } = readable;
+  readable.unsent = "";
+  relayText(session, unsent, false);
+}
+
+/** Relays what a script has read and not used. */
+export function relayText(
+  session: Session,
+  text: RawText,
+  isServer: boolean,
+): void {
+  if (text !== "" && session.stage === "open") {
+    relayBytes(session, bytesOfRawText(text), text.length, isServer);
+  }
+}
+
+/** Handles the events of an open session's client socket, or of its server socket. */
+export function onRelayEvents(
+  session: Session,
+  events: number,
+  isServer: boolean,
+): void {
+  const { loop, client, server } = session;
+  if (!server) return;
+  const from = isServer ? server : client;
+  const to = isServer ? client : server;
+  if (events & POLL_EVENT.writable) {
+    flush(session, from, to);
+    if (session.stage !== "open") return;
+  }
+  if (!(events & POLL_EVENT.readable)) {
+    if (events & CONNECTION_LOST) session.close();
+    return;
+  }
+  if (!isServer && session.readable?.skipped) {
+    skipCancelledRequest(session);
+    return relayUnsent(session);
+  }
+  if (!isServer && loop.onTraffic?.(session)) return;
+  const got = from.receive();
+  if (got > 0) {
+    relayBytes(session, loop.poller.buffer, got, isServer);
+    if (isServer && session.stage === "open") loop.onTraffic?.(session);
+  } else if (got === 0) {
+    // A half-close is forwarded. The other direction stays open.
+    from.hasEnded = true;
+    from.toggle(POLL_EVENT.readable, false);
+    if (to.pending === null) endWriting(session, from, to);
+  } else if (got === SOCKET_ERROR) session.close();
+}
+
+/** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
+function relayBytes(
+  session: Session,
+  bytes: Uint8Array,
+  got: number,
+  isServer: boolean,
+): void {
+  const { loop, client, server, readable } = session;
+  if (server === null) return;
+  session.lastTrafficMs = loop.nowMs;
+  const side = isServer ? 1 : 0;
+  loop.bytes[side] = (loop.bytes[side] ?? 0) + got;
+  const size = readable
+    ? parseTraffic(session, readable, bytes, got, isServer)
+    : got;
+  if (session.hasLogin) trackLogin(session, isServer, got);
+  if (!isServer) {
+    const isGated = session.stage === "open" && gateStatement(session);
+    if (session.stage === "open") {
+      send(session, client, server, bytes, size, isGated);
+    }
+    return;
+  }
+  if (readable?.untold || readable?.backend.errors?.length) {
+    sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
+  } else send(session, server, client, bytes, size);
+  if (size < got && session.stage === "open") {
+    session.terminate("cancelled_wait");
+  }
+}
+
+/** Returns how many of the bytes may be forwarded. */
+function parseTraffic(
+  session: Session,
+  readable: ReadableSession,
+  bytes: Uint8Array,
+  got: number,
+  isServer: boolean,
+): number {
+  const { frontend, backend } = readable;
+  if (isServer) {
+    const size = backend.parse(bytes, got);
+    frontend.discountCopySyncs(backend);
+    readable.hasNewStyle ||= backend.hasNewStyle && frontend.hasPrepared;
+    backend.hasNewStyle = false;
+    return size;
+  }
+  if (frontend.isIdle(backend)) session.busySinceMs = session.loop.nowMs;
+  readable.inspected = null;
+  frontend.parse(bytes, got);
+  // Anybody can send a statement before a login has succeeded.
+  if (frontend.notes && backend.readyCount > 0) {
+    checkStatementNotes(session, readable, frontend.notes);
+  }
+  return got;
+}
+
+/** Sends as many bytes as the other side accepts, and none while they are gated. */
+function send(
+  session: Session,
+  from: Socket,
+  to: Socket,
+  bytes: Uint8Array,
+  size: number,
+  isGated = false,
+): void {
+  const sent = size === 0 || isGated ? 0 : to.send(bytes, size);
+  if (sent === size) return;
+  if (sent === SOCKET_ERROR) return session.close();
+  // Backpressure: stop reading until the other side has accepted the rest.
+  to.pending = new Uint8Array(bytes.subarray(sent, size));
+  to.lastWriteMs = session.loop.nowMs;
+  if (!isGated) to.toggle(POLL_EVENT.writable, true);
+  from.toggle(POLL_EVENT.readable, false);
+}
+
+/** Writes pending bytes to `to`. Resumes reading `from` once all are written. */
+function flush(session: Session, to: Socket, from: Socket): void {
+  const { pending } = to;
+  if (pending === null) return;
+  const sent = to.send(pending);
+  if (sent === SOCKET_ERROR) return session.close();
+  if (sent > 0) to.lastWriteMs = session.lastTrafficMs = session.loop.nowMs;
+  to.pending = sent < pending.length ? pending.subarray(sent) : null;
+  if (to.pending) return;
+  to.toggle(POLL_EVENT.writable, false);
+  if (from.hasEnded) endWriting(session, from, to);
+  else from.toggle(POLL_EVENT.readable, true);
+}
+
+function endWriting(session: Session, from: Socket, to: Socket): void {
+  if (to.hasEnded && from.pending === null) session.close();
+  else to.endWriting();
+}
+
+/** Detects from the relayed traffic when the server has authenticated a session. */
+function trackLogin(session: Session, isServer: boolean, size: number): void {
+  const { readable } = session;
+  session.isClientsTurn = isServer ||
+    readable?.frontend.framing.isBetweenMessages === false;
+  if (readable) {
+    const { frontend, backend } = readable;
+    if (backend.readyCount === 0 && !backend.framing.isLost) return;
+    // The session can be cancelled from now on.
+    session.hasKey = true;
+    session.loop.shared.countKey(backend, 1);
+    readable.credential ??= credentialOf(
+      backend.challenges ?? [],
+      frontend.responses ?? [],
+    );
+    backend.challenges = frontend.responses = null;
+    session.releaseLoginSlot();
+  } else if (!isServer) session.hasAsked = true;
+  else if (session.hasAsked && size >= LONG_RESPONSE_BYTES) {
+    session.hasAsked = false;
+    if (++session.longResponses === TLS_LONG_RESPONSES) {
+      session.releaseLoginSlot();
+    }
+  }
+}
+
+/** Sends a moved session's answer after the parameters that have changed, and amends the errors that the move has caused. */
+function sendAmended(
+  session: Session,
+  readable: ReadableSession,
+  server: Socket,
+  answer: RawText,
+): void {
+  let [text, copied, isLost] = [readable.untold, 0, false];
+  readable.untold = "";
+  for (const start of readable.backend.errors?.splice(0) ?? []) {
+    const end = start + 1 + rawIntegerAt(answer, start + 1);
+    const error = answer.slice(start, end);
+    isLost = NO_SEQUENCE_VALUE.test(error);
+    if (!isLost && !error.includes(STALE_STATEMENT)) continue;
+    text += answer.slice(copied, start);
+    if (isLost) break;
+    text += STALE_PLAN;
     copied = end;
   }
-  return { text: amended + text.slice(copied), isLost: false };
+  text += isLost
+    ? rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE))
+    : answer.slice(copied);
+  send(session, server, session.client, bytesOfRawText(text), text.length);
+  if (isLost && session.stage === "open") session.terminate("lost_state");
 }
 
 /** Acts on what a client's statement has just said, before a server gets it. */
 function checkStatementNotes(
-  loop: RouterLoop,
-  session: RouterSession,
-  notes: StatementNotes,
+  session: Session,
+  { movedKey, mayMissSequence }: ReadableSession,
+  notes: HiddenState,
 ): void {
-  const user = session.readable?.login?.user ?? "";
   const { readsSequence, catchesErrors, cancelsByPid } = notes;
   notes.readsSequence = notes.catchesErrors = notes.cancelsByPid = false;
   // A procedure may catch the error, so nothing would show that the value is gone.
-  if (
-    readsSequence && session.readable?.backendKey ||
-    catchesErrors && session.readable?.mayMissSequence
-  ) {
-    return terminateSession(loop, session, "lost_state", LOST_SEQUENCE_VALUE);
+  if (readsSequence && movedKey || catchesErrors && mayMissSequence) {
+    return session.terminate("lost_state", LOST_SEQUENCE_VALUE);
   }
-  if (
-    !cancelsByPid || loop.reportedRoles.has(user) ||
-    isCancellingRole(loop.table, user)
-  ) return;
+  if (cancelsByPid) reportCancellingRole(session);
+}
+
+function reportCancellingRole({ loop, user }: Session): void {
+  if (loop.isCancellingRole(user)) return;
   loop.reportedRoles.add(user);
-  askMainThread(
-    loop,
+  loop.ask(
     { kind: "cancelling_role", user },
     () => loop.reportedRoles.delete(user),
   );
 }
 
 /** Applies a client's value of `pgraft.read_after`. A wrong one ends the session, because PostgreSQL takes any. */
-export function setReadAfter(
-  loop: RouterLoop,
-  session: RouterSession,
-  given: string,
-): void {
+export function setReadAfter(session: Session, given: string): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
   const value = word === "default"
     ? session.readable?.login?.readAfter?.toLowerCase() ||
-      loop.settings.readAfter
+      session.loop.settings.readAfter
     : word;
   const wanted = value === "latest" ? value : parseLsn(value);
   if (wanted === null && value !== "off") {
-    return terminateSession(loop, session, "read_after", {
+    return session.terminate("read_after", {
       code: "22023",
       message: `pgraft: invalid value for parameter "${READ_AFTER_SETTING}"`,
       hint: "Give latest, off, or a position such as 0/3000060.",
@@ -402,24 +333,21 @@ export function setReadAfter(
  * Whether what the client has just sent must wait until its server has replayed enough. The caller then leaves it
  * pending for the server. The wait takes place outside the session, so it works within a transaction too.
  */
-function gateStatement(
-  loop: RouterLoop,
-  session: RouterSession,
-): boolean {
+function gateStatement(session: Session): boolean {
   const notes = session.readable?.frontend.notes;
   if (notes && notes.readAfter !== null) {
-    setReadAfter(loop, session, notes.readAfter);
+    setReadAfter(session, notes.readAfter);
     notes.readAfter = null;
   }
-  const { readAfter: lsn, server, target, parser } = session;
-  if (lsn === null || !server || !target || parser?.readyCount === 0) {
-    return false;
-  }
+  const { readAfter: lsn, server, target, readable } = session;
+  if (
+    lsn === null || !server || !target || readable?.backend.readyCount === 0
+  ) return false;
   const { member } = target;
-  askMainThread(loop, { kind: "replay", member, lsn }, (answer) => {
+  session.loop.ask({ kind: "replay", member, lsn }, (answer) => {
     if (session.server !== server) return;
     if (answer === null) {
-      return terminateSession(loop, session, "read_after", {
+      return session.terminate("read_after", {
         code: "57P03",
         message:
           `pgraft: node ${member} has not replayed in time what ${READ_AFTER_SETTING} asks for`,
@@ -427,7 +355,49 @@ function gateStatement(
       });
     }
     if (lsn !== "latest") session.readAfter = null;
-    setPollInterest(loop, server, server.interest | POLL_EVENT.writable);
+    server.toggle(POLL_EVENT.writable, true);
   });
   return true;
+}
+
+/**
+ * Cancels what the client of an idle session has sent, if anything. No server has seen that request, so the router
+ * skips it and answers as a server would. An idle session's socket has room for the answer.
+ */
+export function cancelHeldRequest(session: Session): void {
+  const { loop, readable, client } = session;
+  if (!readable || readable.skipped) return;
+  readable.unsent ||= rawTextOf(
+    loop.poller.buffer,
+    0,
+    Math.max(0, client.receive()),
+  );
+  // Terminate is no request.
+  if (readable.unsent === "" || readable.unsent.startsWith("X")) return;
+  readable.skipped = new MessageFraming();
+  if (client.sendAtOnce(CANCELLED)) {
+    skip(session, bytesOfRawText(readable.unsent));
+  } else session.close();
+}
+
+/** Reads and skips more of the cancelled request. */
+export function skipCancelledRequest(session: Session): void {
+  const got = session.client.receive();
+  if (got > 0) skip(session, session.loop.poller.buffer.subarray(0, got));
+  else if (got !== WOULD_BLOCK) session.close();
+}
+
+function skip(session: Session, bytes: Uint8Array): void {
+  const { readable, stage, client } = session;
+  if (!readable?.skipped) return;
+  readable.unsent = "";
+  if (stage === "held" || stage === "parked") client.watch(POLL_EVENT.readable);
+  const end = readable.skipped.skipRequest(bytes);
+  if (readable.skipped.isLost) return session.close();
+  if (end === null) return;
+  // A simple query would have dropped the unnamed statement, and a Parse replaced it.
+  readable.frontend.unnamedSize = 0;
+  readable.skipped = null;
+  readable.unsent = rawTextOf(bytes, end);
+  if (!client.sendAtOnce(bytesOfRawText(READY_FOR_QUERY))) session.close();
 }

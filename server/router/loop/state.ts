@@ -1,9 +1,25 @@
-import type { HostPort, Lsn } from "../../../base/mod.ts";
+/**
+ * A loop and its sessions. The other files of this folder take a session through its stages.
+ *
+ * @module
+ */
+import {
+  formatHostPort,
+  type HostPort,
+  type Lsn,
+  messageOf,
+} from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import {
+  decodeRawText,
+  rawIntegerAt,
+  type RawText,
+  rawTextOf,
+} from "../../../pg/protocol/mod.ts";
+import {
   EMPTY_ROUTING_TABLE,
-  type RoutingTable,
+  isCancellingRole,
   type RoutingTarget,
 } from "../route_table.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
@@ -13,60 +29,54 @@ import {
   type RouterScript,
   ServerRefusal,
 } from "../scripts/line.ts";
-import type { SessionCredential } from "../scripts/scram.ts";
-import type { BackendParser } from "../wire/backend_parser.ts";
+import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
 import {
-  decodeRawText,
+  BackendParser,
+  FrontendParser,
   type MessageFraming,
-  type RawText,
-} from "../wire/framing.ts";
-import type { FrontendParser } from "../wire/frontend_parser.ts";
-import type { StartupParameters } from "../wire/startup.ts";
-import { createHbaCheck, type HbaCheck } from "./hba_check.ts";
+} from "../wire/parsers.ts";
 import {
   type CancelRequest,
+  type ClientRefusal,
+  encodeClientRefusal,
+  readLogin,
+  type StartupParameters,
+} from "../wire/startup.ts";
+import { HbaCheck } from "./hba_check.ts";
+import { Libc } from "./libc.ts";
+import {
   CLIENT_REFUSAL_REASONS,
-  type ClientRefusalReason,
+  type HeldCancel,
+  type LoopLogLevel,
   type LoopQuestion,
   type LoopSettings,
-  type PortKind,
   type RouteLease,
   SESSION_END_REASONS,
   type SessionEndReason,
-  type StopProgress,
+  type SessionSurvey,
   type ThreadEvent,
 } from "./messages.ts";
-import type { SharedState } from "./shared_state.ts";
+import type { RouterCertificates } from "./openssl.ts";
+import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
 import {
-  createPoller,
-  createSockets,
-  type Libc,
-  type Poller,
+  CONNECTION_LOST,
+  POLL_EVENT,
+  Poller,
+  type Socket,
+  SocketLine,
 } from "./sockets.ts";
-import {
-  type RouterCertificates,
-  type TlsSockets,
-  withTls,
-} from "./tls_sockets.ts";
 
-/** One of a session's two connections. */
-export interface Endpoint {
-  readonly fd: number;
-  /** The epoll interest mask. */
-  interest: number;
-  /** Bytes not yet written to this socket. */
-  pending: Uint8Array | null;
-  /** When the socket last accepted pending bytes. */
-  lastWriteMs: number;
-  /** Whether the peer has shut down writing. */
-  hasEnded: boolean;
-}
-
+const LOG_LINES_PER_S = 20;
+/** What one script reads of a server. A session with more prepared statements than that can't move. */
+const MAX_SERVER_BYTES = 16 * 1024 * 1024;
+/** A script reads a client only before that has logged in. */
+const MAX_CLIENT_BYTES = 64 * 1024;
+/** A close with unread data resets the connection, and the client may then not get the error. */
+const MAX_DISCARDED_READS = 16;
 /** Shared by all sessions, because even an empty array takes 200 bytes. */
 export const NOTHING_HELD: Uint8Array = new Uint8Array();
 
-/** The stage of a session. */
-export type SessionStage =
+type SessionStage =
   /** Reading the client's startup packet. */
   | "opening"
   /** In the waiting room. */
@@ -92,35 +102,6 @@ export type SessionStage =
   /** The connection carries a cancel request. */
   | "cancelling"
   | "closed";
-
-/** What the router keeps of a session whose messages it can read. */
-export interface ReadableSession {
-  readonly frontend: FrontendParser;
-  /** The client's startup packet. */
-  readonly startup: RawText;
-  /** Null if that can't be parsed. */
-  readonly login: StartupParameters | null;
-  /** Null until the login has ended. */
-  credential: SessionCredential | null;
-  /** The body of the present server's BackendKeyData, if the client has that of an earlier one. */
-  backendKey: RawText | null;
-  /** The result of an inspection since which the client has sent nothing. */
-  inspected: SessionSnapshot | MoveObstacle | null;
-  /** The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one. */
-  carried: readonly RawText[];
-  /** Whether the style of dates or strings has changed since the client has prepared a statement. */
-  hasNewStyle: boolean;
-  /** Whether it has moved, and a definition in its database reads `currval`. */
-  mayMissSequence: boolean;
-  /** The parameters that a move has changed. They go with the next answer, because an idle client expects nothing. */
-  untold: RawText;
-  /** Set while the rest of a request is skipped that was cancelled before it reached a server. */
-  skipped: MessageFraming | null;
-  /** What the client has sent after that request. */
-  unsent: RawText;
-  /** Set from the hold until the session goes on or ends. */
-  move: SessionMove | null;
-}
 
 /** A session on its way to another server. */
 interface SessionMove {
@@ -148,405 +129,506 @@ export interface LoopStop {
 /** One look at the sessions on some members, for a survey or before a hold. */
 export interface InspectionRound {
   readonly startMs: number;
-  readonly verdicts: Map<RouterSession, MoveObstacle | "movable">;
+  readonly verdicts: Map<Session, MoveObstacle | "movable">;
   /** By role and database, what a session has found there. */
   readonly databases: Map<string, { facts: DatabaseMoveFacts | null }>;
-  /** The queries that wait for its end. */
-  readonly surveys: number[];
-}
-
-/** A client connection and its server connection. */
-export interface RouterSession {
-  readonly id: number;
-  readonly portKind: PortKind;
-  /** The client's host and port, for the log. */
-  from: string;
-  /** The client's IP address. */
-  host: string;
-  /** The quota slot of the client's address. */
-  slot: number;
-  readonly client: Endpoint;
-  server: Endpoint | null;
-  stage: SessionStage;
-  /** Bytes from the client that are not forwarded yet. */
-  held: Uint8Array;
-  /** Whether a PROXY header is expected next. */
-  awaitsHeader: boolean;
-  /** Whether the held bytes are an encryption request. */
-  asksEncryption: boolean;
-  /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
-  hasAgreedToTls: boolean;
-  /** The connection that a reader has, while it tries to get one to a standby. */
-  formerServer: Endpoint | null;
-  target: RoutingTarget | null;
-  /** The parser of server messages; null where the encryption passes through. */
-  parser: BackendParser | null;
-  /** Set with `parser`. */
-  readable: ReadableSession | null;
-  /** Whether the router ends the session's TLS, and has its own to the server. */
-  hasTls: boolean;
-  /** What the router itself is doing on the session's connections. */
-  script: RouterScript<void> | null;
-  /** What the session's next statement must see; null for whatever its server has. */
-  readAfter: Lsn | "latest" | null;
-  /** When the client's open transaction or request began. */
-  busySinceMs: number;
-  /** Whether the session holds a unit of the "opening" quota. */
-  hasOpening: boolean;
-  /** Whether the session holds a login slot. */
-  hasLogin: boolean;
-  /** Whether its relayed login waits for the client, and for how long its login has done so. */
-  isClientsTurn: boolean;
-  silentMs: number;
-  /** Whether the session waits only for a login slot. */
-  awaitsLogin: boolean;
-  /**
-   * For encrypted logins: whether the client has sent data since the last long server response, and the count of
-   * those.
-   */
-  hasAsked: boolean;
-  longResponses: number;
-  /** Whether the session's cancel key is in the shared filter. */
-  hasKey: boolean;
-  /** The deadline of the current stage. */
-  deadlineMs: number;
-  /** When the search for a server began; 0 before that. */
-  routingSinceMs: number;
-  /** The earliest time of the next connect attempt. */
-  retryMs: number;
-  /** Why the last connect failed; empty if none did. */
-  connectError: string;
-  /** The members that were unreachable. */
-  failed: readonly MemberId[];
-  /** The time of the last traffic. */
-  lastTrafficMs: number;
-  /** Whether the client of a cancel request has disconnected. The request continues. */
-  isClientGone: boolean;
-  /** The last cancel request for this session, or null. */
-  cancel: PendingCancel | null;
+  /** The sessions whose inspection has begun outside a hold. */
+  readonly inspecting: Set<Session>;
+  /** Each gets the survey at its end. */
+  readonly surveys: ((survey: SessionSurvey) => void)[];
 }
 
 /** A cancel request under way. */
 export interface PendingCancel {
-  readonly id: number;
   readonly request: CancelRequest;
   /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
   readonly aim:
-    | { readonly session: RouterSession; readonly readyCount: number }
+    | { readonly session: Session; readonly readyCount: number }
     | null;
   /** The primary for which the request is held until the verdict. */
   held: RoutingTarget | null;
-  /** The number of connections that are forwarding the request. */
-  connections: number;
-  /** Called when all is done. */
+  /** The connections that are forwarding the request, each with its deadline. */
+  readonly connections: Map<Socket, number>;
   readonly onDone: () => void;
 }
 
-/** A server connection that forwards a cancel request. */
-export interface CancelConnection {
-  readonly end: Endpoint;
-  readonly cancel: PendingCancel;
-  readonly deadlineMs: number;
+function zeros<K extends string>(keys: readonly K[]): Record<K, number> {
+  return Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
 }
 
-/** The counters of a loop. */
-interface LoopCounters {
-  accepted: number;
-  longestWaitEverMs: number;
-  heldCancels: number;
-  droppedCancels: number;
-  moved: number;
-  readonly refused: Record<ClientRefusalReason, number>;
-  readonly ended: Record<SessionEndReason, number>;
-  /** Bytes from clients and from servers. A typed array avoids allocating a number on each update. */
-  readonly bytes: Float64Array;
-}
-
-/** One of a router's loops. */
-export interface RouterLoop {
-  /** The loop's index. Loop 0 listens. */
-  readonly index: number;
-  /** The state shared with the other loops. */
-  readonly shared: SharedState;
-  readonly libc: Libc;
-  readonly sockets: TlsSockets;
-  readonly poller: Poller;
-  readonly settings: LoopSettings;
+/** One of a router's event loops. Each has a thread of its own. */
+export class Loop {
+  readonly libc = new Libc();
+  readonly poller = new Poller(this.libc);
   readonly access: HbaCheck;
-  readonly emit: (event: ThreadEvent) => void;
-  /** The receive buffer for all sockets. */
-  readonly buffer: Uint8Array;
-  readonly sessions: Set<RouterSession>;
+  /** The time of this iteration. */
+  nowMs = this.libc.nowMs();
+
+  certificates: RouterCertificates | null = null;
+  table = EMPTY_ROUTING_TABLE;
+  /** Since when the table has named its present primary, and its present standbys. */
+  primarySinceMs = 0;
+  standbysSinceMs = 0;
+  /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
+  readonly reportedRoles = new Set<string>();
+
+  readonly sessions = new Set<Session>();
   /** The waiting room, in order of arrival. */
-  readonly waiting: Set<RouterSession>;
+  readonly waiting = new Set<Session>();
   /** The sessions that are parked or being restored. */
-  readonly moving: Set<RouterSession>;
-  /** The handlers of the main thread's pending answers, by question. */
-  readonly questions: Map<number, (answer: string | null) => void>;
-  /** The last planned stop. */
-  stop: LoopStop | null;
-  round: InspectionRound | null;
-  /** The sessions whose inspection has begun outside a hold. */
-  readonly inspecting: Set<RouterSession>;
-  /** The last progress that the main thread was told. */
-  progress: StopProgress | null;
+  readonly moving = new Set<Session>();
+  readonly cancels = new Set<PendingCancel>();
+  /** Whether all sessions were established at the last sweep, and no client has arrived since. */
+  isCalm = true;
+  /** Whether a login slot was released since the waiting sessions were last retried. */
+  isLoginFree = false;
+
+  /** The last planned stop, and what the main thread was last told of it, as JSON. */
+  stop: LoopStop | null = null;
+  toldProgress = "";
+  round: InspectionRound | null = null;
   /**
    * While sessions are inspected or held, this is called before a client is read and after its server was. If it
    * returns true, the client is not read.
    */
-  onTraffic: ((session: RouterSession) => boolean) | null;
-  /** Since when the table has named its present primary. */
-  primarySinceMs: number;
-  /** Since when it has named its present standbys. */
-  standbysSinceMs: number;
-  /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
-  readonly reportedRoles: Set<string>;
-  /** The pending cancel requests of this loop, by id. */
-  readonly cancels: Map<number, PendingCancel>;
-  readonly cancelConnections: Set<CancelConnection>;
-  readonly listeners: Map<number, PortKind>;
-  /** The listen address of each port, kept while the router is drained. */
-  readonly addresses: Record<PortKind, HostPort | null>;
-  readonly counters: LoopCounters;
-  /** The number of loops when this one last requested another. */
-  loopsAtLastRequest: number;
-  /** Whether all sessions were established at the last sweep, and no client has arrived since. */
-  isCalm: boolean;
-  table: RoutingTable;
-  certificates: RouterCertificates | null;
-  lease: RouteLease;
-  /** Whether a lease renewal has been requested. */
-  isLeaseWanted: boolean;
-  isDrained: boolean;
-  /** Whether a login slot was released since the waiting sessions were last retried. */
-  isLoginFree: boolean;
-  /** The time of this iteration. */
-  nowMs: number;
-  nextId: number;
-  /** When accepting resumes after file descriptors ran out; 0 if not paused. */
-  pausedUntilMs: number;
-  /** How many lines may still be logged in this second, and when that ends. */
-  logLeft: number;
-  logUntilMs: number;
-}
+  onTraffic: ((session: Session) => boolean) | null = null;
 
-const BUFFER_BYTES = 64 * 1024;
-
-/** A loop's index and the state it shares with the other loops. */
-export interface LoopIdentity {
-  readonly index: number;
-  readonly shared: SharedState;
-}
-
-/** Makes a loop without sessions. */
-export function createRouterLoop(
-  libc: Libc,
-  { index, shared }: LoopIdentity,
-  settings: LoopSettings,
-  emit: (event: ThreadEvent) => void,
-): RouterLoop {
-  const zeros = <K extends string>(keys: readonly K[]): Record<K, number> =>
-    Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
-  const sockets = withTls(createSockets(libc));
-  return {
-    index,
-    shared,
-    libc,
-    sockets,
-    poller: createPoller(libc, sockets.forget),
-    settings,
-    access: createHbaCheck(settings.access),
-    emit,
-    buffer: new Uint8Array(BUFFER_BYTES),
-    sessions: new Set(),
-    waiting: new Set(),
-    moving: new Set(),
-    questions: new Map(),
-    stop: null,
-    round: null,
-    inspecting: new Set(),
-    progress: null,
-    onTraffic: null,
-    primarySinceMs: 0,
-    standbysSinceMs: 0,
-    reportedRoles: new Set(),
-    cancels: new Map(),
-    cancelConnections: new Set(),
-    listeners: new Map(),
-    addresses: { ...settings.listen },
-    counters: {
-      accepted: 0,
-      longestWaitEverMs: 0,
-      heldCancels: 0,
-      droppedCancels: 0,
-      moved: 0,
-      refused: zeros(CLIENT_REFUSAL_REASONS),
-      ended: zeros(SESSION_END_REASONS),
-      bytes: new Float64Array(2),
-    },
-    loopsAtLastRequest: 0,
-    isCalm: true,
-    table: EMPTY_ROUTING_TABLE,
-    certificates: null,
-    lease: { untilMs: 0, renewMs: 0 },
-    isLeaseWanted: false,
-    isDrained: false,
-    isLoginFree: false,
-    nowMs: libc.nowMs(),
-    nextId: 1,
-    pausedUntilMs: 0,
-    logLeft: 0,
-    logUntilMs: 0,
+  readonly counters = {
+    accepted: 0,
+    longestWaitEverMs: 0,
+    heldCancels: 0,
+    droppedCancels: 0,
+    moved: 0,
+    refused: zeros(CLIENT_REFUSAL_REASONS),
+    ended: zeros(SESSION_END_REASONS),
   };
-}
+  /** From clients and from servers. A typed array avoids allocating a number on each update. */
+  readonly bytes = new Float64Array(2);
 
-/** Whether the sessions that a planned stop concerns are being held. */
-export function isHolding(stop: LoopStop | null): boolean {
-  return stop?.stage === "holding" || stop?.stage === "held";
-}
+  #lease: RouteLease = { untilMs: 0, renewMs: 0 };
+  #isRenewalAsked = false;
+  /** The handlers of the main thread's pending answers. */
+  readonly #questions = new Map<number, (answer: string | null) => void>();
+  #nextId = 1;
+  /** How many lines may still be logged in this second, and when that ends. */
+  #logLeft = 0;
+  #logUntilMs = 0;
 
-/** Creates an endpoint and registers it with the poller. */
-export function addEndpoint(
-  loop: RouterLoop,
-  fd: number,
-  interest: number,
-  handler: (events: number) => void,
-): Endpoint {
-  loop.poller.add(fd, interest, handler);
-  const { nowMs } = loop;
-  return { fd, interest, pending: null, lastWriteMs: nowMs, hasEnded: false };
-}
+  constructor(
+    readonly index: number,
+    readonly shared: SharedState,
+    readonly settings: LoopSettings,
+    readonly emit: (event: ThreadEvent) => void,
+  ) {
+    this.access = new HbaCheck(settings.access);
+  }
 
-/** Changes the epoll interest of an endpoint. */
-export function setPollInterest(
-  loop: RouterLoop,
-  end: Endpoint,
-  interest: number,
-): void {
-  if (end.interest === interest) return;
-  end.interest = interest;
-  loop.poller.change(end.fd, interest);
-}
+  /** Whether the routes were confirmed within the last election timeout. */
+  get hasLease(): boolean {
+    return this.nowMs < this.#lease.untilMs;
+  }
 
-/** Closes a session in any stage and releases its quotas. */
-export function closeRouterSession(
-  loop: RouterLoop,
-  session: RouterSession,
-): void {
-  if (session.stage === "closed") return;
-  session.stage = "closed";
-  releaseSessionSlot(loop, session);
-  releaseStartupSlot(loop, session);
-  releaseLoginSlot(loop, session);
-  forgetKey(loop, session);
-  if (!session.isClientGone) loop.poller.remove(session.client.fd);
-  if (session.server) loop.poller.remove(session.server.fd);
-  if (session.formerServer) loop.poller.remove(session.formerServer.fd);
-  session.server = session.formerServer = null;
-  session.script = null;
-  logFailedLogin(loop, session);
-  loop.sessions.delete(session);
-  loop.moving.delete(session);
-  loop.shared.releaseClient(loop.index);
-  leaveWaitingRoom(loop, session);
-}
+  /** Whether the sessions that a planned stop concerns are being held. */
+  get isHolding(): boolean {
+    return this.stop?.stage === "holding" || this.stop?.stage === "held";
+  }
 
-/** PostgreSQL's own log has only the router's address. */
-function logFailedLogin(
-  loop: RouterLoop,
-  { parser, readable, from }: RouterSession,
-): void {
-  if (!parser?.loginError) return;
-  logRateLimited(loop, "info", "A login failed", {
-    client: from,
-    user: readable?.login?.user,
-    database: readable?.login?.database,
-    detail: decodeRawText(new ServerRefusal(parser.loginError).message),
-  });
-}
+  setLease(lease: RouteLease): void {
+    this.#lease = lease;
+    this.#isRenewalAsked = false;
+  }
 
-/** Stops counting a session towards max_connections. */
-export function releaseSessionSlot(
-  { shared }: RouterLoop,
-  session: RouterSession,
-): void {
-  if (session.routingSinceMs > 0) shared.releaseSession();
-  session.routingSinceMs = 0;
-}
+  /** Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never. */
+  chooseTarget({ portKind, failed, readAfter }: Session): RoutingTarget | null {
+    const { primary, standbys, fallback, lastResort } = this.table;
+    const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
+      target && !failed.includes(target.member) &&
+        !(this.isHolding && this.stop?.members.includes(target.member))
+        ? target
+        : null;
+    if (portKind === "read_write") return usable(this.#underLease(primary));
+    for (let left = standbys.length; left > 0; left--) {
+      const standby = usable(
+        standbys[this.shared.nextRoundRobin(standbys.length)],
+      );
+      if (standby) return standby;
+    }
+    return usable(this.#underLease(fallback)) ??
+      (readAfter === null ? usable(lastResort) : null);
+  }
 
-/** Releases the session's unit of the "opening" quota. */
-export function releaseStartupSlot(
-  { shared }: RouterLoop,
-  session: RouterSession,
-): void {
-  if (session.hasOpening) shared.quotas.release("opening", session.slot);
-  session.hasOpening = false;
-}
+  isCancellingRole(user: string): boolean {
+    return this.reportedRoles.has(user) || isCancellingRole(this.table, user);
+  }
 
-/** Releases the session's login slot. Another login may start in the same iteration. */
-export function releaseLoginSlot(
-  loop: RouterLoop,
-  session: RouterSession,
-): void {
-  if (!session.hasLogin) return;
-  session.hasLogin = false;
-  loop.shared.quotas.release("logins", session.slot);
-  loop.isLoginFree = true;
-}
+  /** Asks the main thread, which always answers. */
+  ask(
+    question: LoopQuestion | HeldCancel,
+    onAnswer: (answer: string | null) => void,
+  ): void {
+    const id = this.#nextId++;
+    this.#questions.set(id, onAnswer);
+    this.emit({ kind: "question", id, question });
+  }
 
-function forgetKey(
-  { shared }: RouterLoop,
-  { hasKey, parser }: RouterSession,
-): void {
-  if (hasKey && parser) shared.keys.remove(parser.pid, parser.key);
-}
+  takeAnswer(id: number, answer: string | null): void {
+    this.#questions.get(id)?.(answer);
+    this.#questions.delete(id);
+  }
 
-/** Removes a session from the waiting room, if it is there. */
-export function leaveWaitingRoom(
-  { shared, waiting }: RouterLoop,
-  session: RouterSession,
-): void {
-  if (waiting.delete(session)) {
-    shared.quotas.release("waiting", session.slot);
+  /** Rate-limited, so that a flood of clients does not flood the log. */
+  log(
+    level: LoopLogLevel,
+    message: string,
+    fields: Record<string, unknown> = {},
+  ): void {
+    if (this.nowMs >= this.#logUntilMs) {
+      this.#logUntilMs = this.nowMs + 1000;
+      this.#logLeft = LOG_LINES_PER_S;
+    }
+    if (this.#logLeft-- > 0) this.emit({ kind: "log", level, message, fields });
+  }
+
+  /** Also requests a renewal when one is due. */
+  #underLease(target: RoutingTarget | null): RoutingTarget | null {
+    if (!this.#isRenewalAsked && this.nowMs >= this.#lease.renewMs) {
+      this.#isRenewalAsked = true;
+      this.emit({ kind: "renew_lease" });
+    }
+    return this.hasLease ? target : null;
   }
 }
 
-const LOG_LINES_PER_S = 20;
+/** What the router keeps of a session whose messages it can read. */
+export class ReadableSession {
+  readonly frontend = new FrontendParser();
+  readonly backend = new BackendParser();
+  /** The client's startup packet. */
+  readonly startup: RawText;
+  /** Null if that can't be parsed. */
+  readonly login: StartupParameters | null;
+  /** Null until the login has ended. */
+  credential: SessionCredential | null = null;
+  /** The present server's pid and cancel key, if the client has those of an earlier one. */
+  movedKey: CancelRequest | null = null;
+  /** The result of an inspection since which the client has sent nothing. */
+  inspected: SessionSnapshot | MoveObstacle | null = null;
+  /** The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one. */
+  carried: readonly RawText[] = [];
+  /** Whether the style of dates or strings has changed since the client has prepared a statement. */
+  hasNewStyle = false;
+  /** Whether it has moved, and a definition in its database reads `currval`. */
+  mayMissSequence = false;
+  /** The parameters that a move has changed. They go with the next answer, because an idle client expects nothing. */
+  untold: RawText = "";
+  /** Set while the rest of a request is skipped that was cancelled before it reached a server. */
+  skipped: MessageFraming | null = null;
+  /** What the client has sent after that request. */
+  unsent: RawText = "";
+  /** Set from the hold until the session goes on or ends. */
+  move: SessionMove | null = null;
 
-/** Logs a line, rate-limited so that a flood of clients does not flood the log. */
-export function logRateLimited(
-  loop: RouterLoop,
-  level: "debug" | "info" | "warning",
-  message: string,
-  fields: Readonly<Record<string, unknown>>,
-): void {
-  if (loop.nowMs >= loop.logUntilMs) {
-    loop.logUntilMs = loop.nowMs + 1000;
-    loop.logLeft = LOG_LINES_PER_S;
+  /** `bytes` has the startup packet, and whatever came with it. */
+  constructor(bytes: Uint8Array) {
+    const size = rawIntegerAt(rawTextOf(bytes, 0, 4));
+    this.startup = rawTextOf(bytes, 0, size);
+    this.login = readLogin(bytes);
+    this.frontend.parse(bytes.subarray(size), bytes.length - size);
   }
-  if (loop.logLeft === 0) return;
-  loop.logLeft -= 1;
-  loop.emit({ kind: "log", level, message, fields });
 }
 
-/** Closes a session's connection to its server. */
-export function disconnectServer(
-  loop: RouterLoop,
-  session: RouterSession,
-): void {
-  releaseLoginSlot(loop, session);
-  if (session.server) loop.poller.remove(session.server.fd);
-  session.server = null;
-  session.target = null;
-}
+/** A client connection and its server connection. */
+export class Session {
+  readonly portKind: PortKind;
+  readonly client: Socket;
+  /** The client's address, and the quota slot of that. */
+  from: HostPort;
+  slot: number;
+  server: Socket | null = null;
+  target: RoutingTarget | null = null;
+  /** The connection that a reader has, while it tries to get one to a standby. */
+  formerServer: Socket | null = null;
+  stage: SessionStage = "opening";
+  /** The deadline of the current stage. */
+  deadlineMs = Infinity;
+  /** What the router itself is doing on the session's connections. */
+  script: RouterScript<void> | null = null;
 
-/** Asks the main thread, which always answers in a bounded time. */
-export function askMainThread(
-  loop: RouterLoop,
-  question: LoopQuestion,
-  onAnswer: (answer: string | null) => void,
-): void {
-  const id = loop.nextId++;
-  loop.questions.set(id, onAnswer);
-  loop.emit({ kind: "question", id, question });
+  /** Bytes from the client that are not forwarded yet. */
+  held = NOTHING_HELD;
+  /** Whether a PROXY header is expected next. */
+  awaitsHeader: boolean;
+  /** Whether the held bytes are an encryption request. */
+  asksEncryption = false;
+  /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
+  hasAgreedToTls = false;
+  /** Whether the router ends the session's TLS, and has its own to the server. */
+  hasTls = false;
+  /** Null where the encryption passes through. */
+  readable: ReadableSession | null = null;
+
+  /** When the search for a server began; 0 before that. */
+  routingSinceMs = 0;
+  /** The earliest time of the next connect attempt. */
+  retryMs = 0;
+  /** Why the last connect failed; empty if none did. */
+  connectError = "";
+  /** The members that were unreachable. */
+  failed: readonly MemberId[] = [];
+
+  /** Whether the session holds a unit of the "opening" quota. */
+  #hasOpening = true;
+  /** Whether it holds a login slot, or waits only for one. */
+  hasLogin = false;
+  awaitsLogin = false;
+  /** Whether its relayed login waits for the client, and for how long its login has done so. */
+  isClientsTurn = false;
+  silentMs = 0;
+  /** For encrypted logins: whether the client has sent data since the last long server response, and the count of those. */
+  hasAsked = false;
+  longResponses = 0;
+  /** Whether the session's cancel key is in the shared filter. */
+  hasKey = false;
+
+  /** What the session's next statement must see; null for whatever its server has. */
+  readAfter: Lsn | "latest" | null = null;
+  // Each packet sets these two. A field that begins as undefined would make V8 allocate each number.
+  /** When the client's open transaction or request began. */
+  busySinceMs = 0;
+  lastTrafficMs = 0;
+  /** The last cancel request for this session. */
+  cancel: PendingCancel | null = null;
+
+  /** The caller has claimed a unit of the "opening" quota for `slot`. */
+  constructor(
+    readonly loop: Loop,
+    { fd, portKind, from }: HandedClient,
+    slot: number,
+    onEvents: (events: number) => void,
+  ) {
+    this.client = loop.poller.add(fd, POLL_EVENT.readable, onEvents);
+    this.portKind = portKind;
+    this.from = from;
+    this.slot = slot;
+    this.awaitsHeader = loop.settings.proxyProtocol;
+    if (portKind === "read_only" && loop.settings.readAfter === "latest") {
+      this.readAfter = "latest";
+    }
+    this.busySinceMs = this.lastTrafficMs = loop.nowMs;
+    this.enter("opening");
+  }
+
+  /** Empty if the startup packet is not readable. */
+  get user(): string {
+    return this.readable?.login?.user ?? "";
+  }
+
+  /** Whether the router may use the connection to the server: nothing is under way in either direction. */
+  get isIdle(): boolean {
+    const { stage, readable, client, server } = this;
+    return stage === "open" && readable !== null &&
+      readable.frontend.isIdle(readable.backend) && readable.skipped === null &&
+      client.pending === null && server?.pending === null && !client.hasEnded &&
+      !server.hasEnded;
+  }
+
+  /** Whether a request has reached the server, and its answer has not come. */
+  get hasUnansweredRequest(): boolean {
+    const { readable } = this;
+    return !readable || readable.frontend.isUnsynced ||
+      readable.frontend.requestCount > readable.backend.readyCount;
+  }
+
+  /** Tells the client what has become of its statement. */
+  get outcomeHint(): string {
+    return this.hasUnansweredRequest
+      ? "The outcome of the running statement is unknown. Connect again."
+      : "No statement was running. Connect again.";
+  }
+
+  enter(
+    stage: SessionStage,
+    timeoutMs = this.loop.settings.startupTimeoutMs,
+  ): void {
+    this.stage = stage;
+    this.deadlineMs = this.loop.nowMs + timeoutMs;
+  }
+
+  log(
+    level: LoopLogLevel,
+    message: string,
+    fields: Record<string, unknown>,
+  ): void {
+    this.loop.log(level, message, {
+      client: formatHostPort(this.from),
+      ...fields,
+    });
+  }
+
+  /** False if none is free. Any client can start a login, and each login uses one of PostgreSQL's connection slots. */
+  claimLoginSlot(): boolean {
+    this.hasLogin ||= this.loop.shared.claim(
+      "logins",
+      this.slot,
+      this.loop.table.maxLogins,
+    );
+    this.awaitsLogin = !this.hasLogin;
+    return this.hasLogin;
+  }
+
+  /** Another login may start in the same iteration. */
+  releaseLoginSlot(): void {
+    if (!this.hasLogin) return;
+    this.hasLogin = false;
+    this.loop.shared.release("logins", this.slot);
+    this.loop.isLoginFree = true;
+  }
+
+  releaseOpeningSlot(): void {
+    if (this.#hasOpening) this.loop.shared.release("opening", this.slot);
+    this.#hasOpening = false;
+  }
+
+  /** Stops counting the session towards max_connections. */
+  releaseSessionSlot(): void {
+    if (this.routingSinceMs > 0) this.loop.shared.releaseSession();
+    this.routingSinceMs = 0;
+  }
+
+  leaveWaitingRoom(): void {
+    if (this.loop.waiting.delete(this)) {
+      this.loop.shared.release("waiting", this.slot);
+    }
+  }
+
+  disconnectServer(): void {
+    this.releaseLoginSlot();
+    this.loop.poller.remove(this.server);
+    this.server = this.target = null;
+  }
+
+  /** Closes the session in any stage, and releases its quotas. */
+  close(): void {
+    const { loop, readable } = this;
+    if (this.stage === "closed") return;
+    this.stage = "closed";
+    this.releaseSessionSlot();
+    this.releaseOpeningSlot();
+    this.releaseLoginSlot();
+    this.leaveWaitingRoom();
+    if (this.hasKey && readable) loop.shared.countKey(readable.backend, -1);
+    for (const socket of [this.client, this.server, this.formerServer]) {
+      loop.poller.remove(socket);
+    }
+    this.server = this.formerServer = this.script = null;
+    // PostgreSQL's own log has only the router's address.
+    if (readable?.backend.loginError) {
+      this.log("info", "A login failed", {
+        user: readable.login?.user,
+        database: readable.login?.database,
+        detail: decodeRawText(
+          new ServerRefusal(readable.backend.loginError).message,
+        ),
+      });
+    }
+    loop.sessions.delete(this);
+    loop.moving.delete(this);
+    loop.shared.releaseClient(loop.index);
+  }
+
+  /** Closes a session that is not established, and logs why. */
+  abandon(detail: string): void {
+    this.close();
+    this.log("info", "The router closed a session", { detail });
+  }
+
+  /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
+  terminate(reason: SessionEndReason, error?: ClientRefusal): void {
+    const { loop, client, target, readable } = this;
+    loop.counters.ended[reason] += 1;
+    if (
+      error && readable?.backend.framing.isBetweenMessages && !client.pending
+    ) {
+      client.send(encodeClientRefusal(error));
+      for (let left = MAX_DISCARDED_READS; left > 0; left--) {
+        if (client.receive() <= 0) break;
+      }
+    }
+    this.close();
+    const level = reason === "cancelled_wait"
+      ? "warning"
+      : reason === "not_moved"
+      ? "info"
+      : "debug";
+    this.log(level, "The router terminated a session", {
+      door: this.portKind,
+      member: target?.member ?? 0,
+      reason,
+      ...error && { detail: error.message },
+    });
+  }
+
+  /** Runs a script in place of the relay. It may take `startup_timeout`, and must set the next stage itself. */
+  run(stage: SessionStage, script: RouterScript<void>): void {
+    this.enter(stage);
+    this.script = script;
+    this.loop.isCalm = false;
+    this.client.watch(0);
+    this.server?.watch(0);
+    this.resume();
+  }
+
+  /** Lets the script go on. With a failure, the call in which it waits throws that. */
+  resume(failure?: string): void {
+    const { script } = this;
+    if (script === null) return;
+    try {
+      const { done } = failure === undefined
+        ? script.next()
+        : script.throw(new Error(failure));
+      if (done && this.script === script) this.script = null;
+    } catch (error) {
+      this.abandon(messageOf(error));
+    }
+  }
+
+  onScriptEvents(socket: Socket, events: number): void {
+    // A script that waits for this socket notices its end by itself.
+    if (socket.interest !== 0) return this.resume();
+    if ((events & CONNECTION_LOST) === 0) return;
+    if (socket === this.client) this.close();
+    else this.resume("the server has closed the connection");
+  }
+
+  lineTo(socket: Socket): SocketLine {
+    return new SocketLine(
+      socket,
+      socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES,
+    );
+  }
+
+  /** Asks the main thread from within a script, and waits for its answer. */
+  *ask(question: LoopQuestion): RouterScript<string | null> {
+    const { script } = this;
+    let answer: string | null | undefined;
+    this.loop.ask(question, (given) => {
+      answer = given;
+      if (this.script === script) this.resume();
+    });
+    while (answer === undefined) yield;
+    return answer;
+  }
+
+  /** Asks the session's server for the stored password of its role. See {@linkcode FindVerifier}. */
+  *findVerifier(proof: PasswordProof): RouterScript<string | null> {
+    const member = this.target?.member ?? 0;
+    const verifier = yield* this.ask({
+      kind: "verifier",
+      member,
+      user: this.user,
+      proof,
+    });
+    if (verifier !== null) return verifier || null;
+    throw new Error(`the agent of node ${member} does not answer; try again`);
+  }
 }

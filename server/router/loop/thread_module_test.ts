@@ -6,8 +6,8 @@ const ROOT = new URL("../../../", import.meta.url).pathname;
 
 /** Becomes another user, who can't get to the program any more, and starts a thread. */
 const PROGRAM = `
-import { becomeUser } from "./server/os_user/mod.ts";
-import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server/router/loop/mod.ts";
+import { becomeUser } from "./server/platform/os/user.ts";
+import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server/router/loop/thread_module.ts";
 const find = keepThreadModuleReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();
@@ -28,7 +28,7 @@ Deno.test({
       const root = join(closed, "program");
       await Deno.mkdir(join(root, "server"), { recursive: true });
       await Deno.chmod(root, 0o755);
-      for (const part of ["base", "pg", "server/os_user", "server/router"]) {
+      for (const part of ["base", "pg", "server/platform", "server/router"]) {
         const args = ["-r", join(ROOT, part), join(root, part)];
         await new Deno.Command("cp", { args }).output();
       }
@@ -40,7 +40,7 @@ Deno.test({
         ],
       }).output();
       const decoder = new TextDecoder();
-      assertEquals(decoder.decode(stdout), "here\n", decoder.decode(stderr));
+      assertEquals(decoder.decode(stdout), "loaded\n", decoder.decode(stderr));
     } finally {
       await Deno.remove(closed, { recursive: true });
     }

@@ -1,29 +1,70 @@
 /**
- * The entry point of a router thread. The first message configures it. After that it blocks in epoll, and reads
+ * The entry point of a router thread. The first message configures its loop. After that it blocks in epoll, and reads
  * messages when an eventfd wakes it.
  *
  * @module
  */
-import { resetPriority } from "../../../base/mod.ts";
-import { runRouterLoop } from "./loop.ts";
-import type { LoopSettings, ThreadCommand, ThreadEvent } from "./messages.ts";
-import { openSharedState } from "./shared_state.ts";
-import { openLibc, yieldToWakers } from "./sockets.ts";
+import {
+  messageOf,
+  openFileLimit,
+  resetPriority,
+  shareFiles,
+} from "../../../base/mod.ts";
+import { THREAD_NAME } from "../../platform/os/thread_module.ts";
+import type { Routes, RoutingTable } from "../route_table.ts";
+import {
+  adoptCancel,
+  closeCancelConnections,
+  dropOldCancels,
+} from "./cancels.ts";
+import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
+import {
+  endOldSessions,
+  failConnect,
+  refuseClient,
+  retryWaitingSessions,
+} from "./connecting.ts";
+import {
+  beginRound,
+  endUnmovedSession,
+  followPlannedStop,
+  watchIntervalMs,
+  watchSessions,
+} from "./holding.ts";
+import {
+  backendKeysOf,
+  type LoopStart,
+  NO_SESSIONS,
+  type RouterStats,
+  type SessionAnswer,
+  sumSessions,
+  type ThreadCommand,
+  type ThreadEvent,
+} from "./messages.ts";
+import { restoreParkedSessions, returnReaders } from "./restoring.ts";
+import {
+  type HandedClient,
+  PORT_KINDS,
+  type PortKind,
+  SharedState,
+} from "./shared_state.ts";
+import { POLL_EVENT, type Socket } from "./sockets.ts";
+import { Loop, type Session } from "./state.ts";
 
-/** The first message to a router thread. */
-export interface LoopStart {
-  readonly settings: LoopSettings;
-  readonly wakeFd: number;
-  /** The loop's index. */
-  readonly index: number;
-  /** The memory shared with the other loops. */
-  readonly memory: SharedArrayBuffer;
-  /** The eventfd that signals handed clients. */
-  readonly handFd: number;
-}
+/** How often deadlines are checked: while sessions wait or connect, and while all are established. */
+const SWEEP_MS = 100;
+const CALM_SWEEP_MS = 1000;
+/** The maximum number of accepts in a row, so that other sockets are served too. */
+const MAX_ACCEPTS = 64;
+/** How long accepting pauses when file descriptors run out. */
+const PAUSE_MS = 100;
+/** Above this many clients per loop, another thread is requested. */
+const CLIENTS_PER_LOOP = 4;
 
-/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
-export const THREAD_NAME = "pgraft_router";
+/** While others wait, a login may wait this long for its client, in all. */
+const SILENT_LOGIN_MS = 1000;
+/** A router that was itself delayed does not blame the client for it. */
+const MAX_STEP_MS = 200;
 
 interface WorkerScope {
   readonly name?: string;
@@ -32,47 +73,421 @@ interface WorkerScope {
   onmessage: ((event: MessageEvent) => void) | null;
 }
 
-/** Commands that were received but not yet processed. */
-const COMMANDS: ThreadCommand[] = [];
-const ARRIVAL: { notify: () => void } = { notify: () => {} };
-
-/** Waits until `count` commands have arrived, and returns them. */
-async function take(count: number): Promise<ThreadCommand[]> {
-  while (COMMANDS.length < count) {
-    await new Promise<void>((resolve) => ARRIVAL.notify = resolve);
-  }
-  return COMMANDS.splice(0, count);
-}
-
-function begin(scope: WorkerScope): void {
-  scope.onmessage = ({ data }: MessageEvent<LoopStart>): void => {
-    scope.onmessage = ({ data }: MessageEvent<ThreadCommand>): void => {
-      COMMANDS.push(data);
-      ARRIVAL.notify();
-    };
-    void run(scope, data);
+/** The ports of the first loop, which accepts all clients and hands each to the least loaded loop. */
+class Listeners {
+  isDrained = false;
+  /** When accepting resumes after file descriptors ran out; 0 if it is not paused. */
+  pausedUntilMs = 0;
+  readonly #loop: Loop;
+  /** Where port 0 was configured, the port that was assigned first stays. */
+  readonly ports: Record<PortKind, number | null> = {
+    read_write: null,
+    read_only: null,
   };
-  scope.postMessage({ kind: "here" });
+  readonly #sockets: Socket[] = [];
+  /** The number of loops when another was last requested. */
+  #loopsAtLastRequest = 0;
+
+  constructor(loop: Loop) {
+    this.#loop = loop;
+  }
+
+  open(): void {
+    const { libc, poller, settings } = this.#loop;
+    for (const portKind of PORT_KINDS) {
+      const address = settings.listen[portKind];
+      if (address === null) continue;
+      const fd = libc.listen({
+        host: address.host,
+        port: this.ports[portKind] ?? address.port,
+      });
+      this.ports[portKind] = libc.ownAddress(fd).port;
+      this.#sockets.push(
+        poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)),
+      );
+    }
+  }
+
+  close(): void {
+    for (const socket of this.#sockets.splice(0)) {
+      this.#loop.poller.remove(socket);
+    }
+  }
+
+  /** If another process took a port meanwhile, the router stays drained until the operator retries. */
+  setDrained(isDrained: boolean): void {
+    if (this.isDrained === isDrained) return;
+    this.isDrained = isDrained;
+    if (isDrained) return this.close();
+    try {
+      this.open();
+    } catch (error) {
+      this.setDrained(true);
+      this.#loop.log("warning", "The router can't listen again", {
+        reason: messageOf(error),
+      });
+    }
+  }
+
+  resumeIfDue(): void {
+    if (this.#loop.nowMs < this.pausedUntilMs) return;
+    this.pausedUntilMs = 0;
+    for (const socket of this.#sockets) socket.watch(POLL_EVENT.readable);
+  }
+
+  #accept(portKind: PortKind, listener: number): void {
+    const loop = this.#loop;
+    for (let left = MAX_ACCEPTS; left > 0; left--) {
+      const taken = loop.libc.accept(listener);
+      if (taken === null) return;
+      if (taken === "full") {
+        // Without a pause, epoll would report the same pending client again and again.
+        this.pausedUntilMs = loop.nowMs + PAUSE_MS;
+        for (const socket of this.#sockets) socket.watch(0);
+        return loop.log(
+          "warning",
+          "Too many open files: the router pauses accepting clients",
+        );
+      }
+      this.#assign(loop, { portKind, ...taken });
+    }
+  }
+
+  #assign(loop: Loop, client: HandedClient): void {
+    const { shared, settings, libc } = loop;
+    const clients = shared.clients().reduce((sum, count) => sum + count, 0);
+    if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
+      loop.counters.refused.too_many += 1;
+      return void libc.call.close(client.fd);
+    }
+    const index = shared.assignClient();
+    if (index === loop.index) startSession(loop, client);
+    else {
+      shared.hand(index, client);
+      libc.call.eventfd_write(shared.wakeFd(index), 1n);
+    }
+    const loops = shared.loops();
+    const isCrowded = clients >= loops * CLIENTS_PER_LOOP &&
+      loops < settings.threads;
+    if (!isCrowded || this.#loopsAtLastRequest === loops) return;
+    this.#loopsAtLastRequest = loops;
+    loop.emit({ kind: "crowded" });
+  }
 }
 
-async function run(
+/** Runs a loop until it receives `stop`. It blocks its thread in epoll between iterations. */
+async function runLoop(
   scope: WorkerScope,
-  { settings, wakeFd, handFd, index, memory }: LoopStart,
+  { settings, index, memory, wakeFd, handFd }: LoopStart,
 ): Promise<void> {
+  const commands: ThreadCommand[] = [];
+  let onCommand = (): void => {};
+  scope.onmessage = ({ data }): void => {
+    commands.push(data);
+    onCommand();
+  };
+  const emit = (event: ThreadEvent): void => scope.postMessage(event);
   // Relaying client traffic needs no priority over PostgreSQL.
   resetPriority();
-  const libc = openLibc();
-  yieldToWakers(libc);
-  await runRouterLoop(
-    libc,
-    settings,
-    { index, shared: openSharedState(memory) },
-    { wakeFd, handFd, take },
-    (event) => scope.postMessage(event),
+  // Two descriptors for each session, and a reserve for clients in startup.
+  const limit = openFileLimit();
+  const fitting = Math.max(
+    1,
+    Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2),
   );
-  libc.close();
-  scope.close();
+  const maxConnections = Math.min(fitting, settings.maxConnections);
+  const loop = new Loop(index, new SharedState(memory), {
+    ...settings,
+    maxConnections,
+  }, emit);
+  if (index === 0 && fitting < settings.maxConnections) {
+    loop.log(
+      "warning",
+      `The router takes ${maxConnections} sessions only, since this process may open ${limit} files: ` +
+        "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
+    );
+  }
+  const { libc, poller, shared } = loop;
+  const listeners = new Listeners(loop);
+  const readClock = (): void => {
+    loop.nowMs = libc.nowMs();
+  };
+  libc.yieldToWakers();
+  let why: string | null = null;
+  try {
+    listeners.open();
+    emit({ kind: "ready", ports: listeners.ports });
+    let woken = 0;
+    const count = new BigUint64Array(1);
+    poller.add(wakeFd, POLL_EVENT.readable, () => {
+      libc.call.eventfd_read(wakeFd, count);
+      woken = Number(count[0]);
+    });
+    poller.add(handFd, POLL_EVENT.readable, () => {
+      libc.call.eventfd_read(handFd, count);
+      for (let client; (client = shared.take(index));) {
+        startSession(loop, client);
+      }
+    });
+    for (let [sweptMs, watchedMs] = [loop.nowMs, loop.nowMs];; woken = 0) {
+      poller.wait(pollTimeoutMs(loop, listeners), readClock);
+      if (loop.isLoginFree) {
+        retryWaitingSessions(loop);
+        poller.closeRemoved();
+      }
+      if (woken > 0) {
+        while (commands.length < woken) {
+          await new Promise<void>((resolve) => onCommand = resolve);
+        }
+        readClock();
+        for (const command of commands.splice(0, woken)) {
+          if (command.kind === "stop") return;
+          handleCommand(loop, listeners, command);
+          poller.closeRemoved();
+        }
+      }
+      if (woken > 0 || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
+        watchedMs = loop.nowMs;
+        restoreParkedSessions(loop);
+        watchSessions(loop);
+        poller.closeRemoved();
+      }
+      if (loop.nowMs - sweptMs < SWEEP_MS) continue;
+      sweep(loop, loop.nowMs - sweptMs);
+      sweptMs = loop.nowMs;
+      poller.closeRemoved();
+      listeners.resumeIfDue();
+    }
+  } catch (error) {
+    why = messageOf(error);
+  } finally {
+    for (const session of loop.sessions) session.close();
+    closeCancelConnections(loop, Infinity);
+    listeners.close();
+    poller.close();
+    emit({ kind: "stopped", why });
+    libc.close();
+    scope.close();
+  }
+}
+
+/** How long the loop may sleep while nothing happens; -1 for ever. */
+function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
+  if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
+  if (pausedUntilMs > 0) return SWEEP_MS;
+  if (loop.sessions.size + loop.cancels.size === 0) return -1;
+  return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
+}
+
+function handleCommand(
+  loop: Loop,
+  listeners: Listeners,
+  command: ThreadCommand,
+): void {
+  switch (command.kind) {
+    case "table":
+      return useRoutes(loop, command);
+    case "lease":
+      loop.setLease(command);
+      return retryWaitingSessions(loop);
+    case "drain":
+      return listeners.setDrained(command.isDrained);
+    case "certificates":
+      loop.certificates = command.files;
+      return configureTls(loop);
+    case "answer":
+      return loop.takeAnswer(command.id, command.answer);
+    case "request": {
+      const { id, request } = command;
+      const answer = (part: Partial<SessionAnswer>): void =>
+        loop.emit({ kind: "reply", id, reply: { ...NO_SESSIONS, ...part } });
+      if (request.kind === "stats") {
+        loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
+      } else if (request.kind === "survey") {
+        beginRound(loop).surveys.push((survey) => answer({ survey }));
+      } else if (request.kind === "cancel") adoptCancel(loop, request, answer);
+      else answer({ clients: findClients(loop, request.backends) });
+    }
+  }
+}
+
+function useRoutes(loop: Loop, { table, hba }: Routes): void {
+  const former = loop.table;
+  const differs = (key: keyof RoutingTable): boolean =>
+    JSON.stringify(table[key]) !== JSON.stringify(former[key]);
+  if (differs("primary")) loop.primarySinceMs = loop.nowMs;
+  if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
+  loop.table = table;
+  loop.access.setRules(hba);
+  if (differs("tlsParameters")) configureTls(loop);
+  for (const session of loop.waiting) session.retryMs = 0;
+  endOldSessions(loop);
+  followPlannedStop(loop);
+  dropOldCancels(loop);
+  retryWaitingSessions(loop);
+}
+
+function configureTls(loop: Loop): void {
+  try {
+    if (loop.certificates) {
+      loop.poller.openssl.configure(
+        loop.certificates,
+        loop.table.tlsParameters,
+      );
+    }
+  } catch (error) {
+    loop.log(
+      "warning",
+      "The router can't use the certificates or the ssl_ parameters",
+      { reason: messageOf(error) },
+    );
+  }
+}
+
+/** Enforces all timeouts and retries the waiting sessions. */
+function sweep(loop: Loop, passedMs: number): void {
+  loop.isCalm = loop.cancels.size === 0;
+  for (const session of [...loop.sessions]) {
+    if (session.hasLogin || session.stage !== "open") loop.isCalm = false;
+    if (session.hasLogin && isSilentLogin(session, passedMs)) {
+      loop.counters.refused.startup_timeout += 1;
+      session.abandon("it did not go on with its login while others waited");
+    } else if (session.stage === "open") sweepOpen(session);
+    else if (session.deadlineMs <= loop.nowMs) expire(session);
+  }
+  closeCancelConnections(loop, loop.nowMs);
+  retryWaitingSessions(loop);
+  returnReaders(loop);
+}
+
+/** Counts the time for which a login has waited for its client. Returns whether it must make room for another. */
+function isSilentLogin(session: Session, passedMs: number): boolean {
+  const { loop, stage, client, isClientsTurn } = session;
+  const awaitsClient = stage === "open"
+    ? isClientsTurn
+    : client.interest & POLL_EVENT.readable;
+  if (!awaitsClient) return false;
+  session.silentMs += Math.min(passedMs, MAX_STEP_MS);
+  return session.silentMs > SILENT_LOGIN_MS && loop.shared.count("waiting") > 0;
+}
+
+function sweepOpen(session: Session): void {
+  const {
+    loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } },
+    client,
+    server,
+  } = session;
+  const isOver = (sinceMs: number, timeoutMs: number): boolean =>
+    timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
+  if (session.deadlineMs <= nowMs) session.releaseLoginSlot();
+  if (
+    [client, server].some((one) =>
+      one?.pending && isOver(one.lastWriteMs, stallTimeoutMs)
+    )
+  ) session.terminate("stalled");
+  else if (isOver(session.lastTrafficMs, idleTimeoutMs)) {
+    session.terminate("idle");
+  }
+}
+
+/** Acts on a session that has reached the deadline of its stage. */
+function expire(session: Session): void {
+  const { loop, script, stage, connectError, readable } = session;
+  if (script) return session.resume("it took too long");
+  switch (stage) {
+    case "parked":
+      return endUnmovedSession(
+        session,
+        new Error(
+          loop.table.why || readable?.move?.failure ||
+            "no server took sessions in time",
+        ),
+      );
+    case "opening":
+      // A client that sent nothing is taken for a load balancer's health check and gets no error.
+      if (session.held.length > 0) {
+        return refuseClient(session, "startup_timeout");
+      }
+      loop.counters.refused.startup_timeout += 1;
+      return session.close();
+    case "waiting": {
+      if (session.awaitsLogin) return refuseClient(session, "logins_full");
+      const isUnreachable = connectError !== "" && loop.table.why === "" &&
+        loop.hasLease;
+      return refuseClient(
+        session,
+        isUnreachable ? "unreachable" : "wait_timeout",
+        connectError,
+      );
+    }
+    case "connecting":
+      return failConnect(session);
+    default:
+      return session.close();
+  }
+}
+
+function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
+  const {
+    table,
+    waiting,
+    hasLease,
+    bytes: [bytesFromClients = 0, bytesFromServers = 0],
+  } = loop;
+  const sessions = [...loop.sessions];
+  return {
+    ...loop.counters,
+    threads: loop.shared.clients(),
+    isDrained,
+    isTrusted: hasLease,
+    epoch: table.epoch,
+    why: hasLease
+      ? table.why
+      : "This node has no contact with a majority of the cluster",
+    sessions: sumSessions(
+      sessions.flatMap(({ portKind, target }) =>
+        target
+          ? { portKind, member: target.member, epoch: target.epoch, count: 1 }
+          : []
+      ),
+    ),
+    opening:
+      sessions.filter(({ target, stage }) =>
+        !target && !["cancelling", "waiting", "parked"].includes(stage)
+      ).length,
+    waiting: waiting.size,
+    cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
+    longestWaitMs: Math.max(
+      0,
+      ...[...waiting].map(({ routingSinceMs }) => loop.nowMs - routingSinceMs),
+    ),
+    bytesFromClients,
+    bytesFromServers,
+  };
+}
+
+function findClients(
+  { sessions, libc }: Loop,
+  backends: readonly string[],
+): Record<string, string> {
+  const wanted = new Set(backends);
+  const clients: Record<string, string> = {};
+  for (const { target, server, readable, from } of sessions) {
+    if (!target || !server) continue;
+    const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
+    const [byPid, byPort] = backendKeysOf(
+      target.member,
+      pid,
+      pid === 0 ? libc.ownAddress(server.fd) : target,
+    );
+    const key = pid === 0 ? byPort : byPid;
+    if (wanted.has(key)) clients[key] = from.host;
+  }
+  return clients;
 }
 
 const scope = self as unknown as WorkerScope;
-if (scope.name === THREAD_NAME) begin(scope);
+if (scope.name === THREAD_NAME) {
+  scope.onmessage = ({ data }): void => void runLoop(scope, data);
+  scope.postMessage({ kind: "loaded" });
+}

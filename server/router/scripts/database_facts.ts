@@ -4,13 +4,13 @@
  *
  * @module
  */
-import { decodeRawText, type RawText } from "../wire/framing.ts";
+import { decodeRawText, type RawText } from "../../../pg/protocol/mod.ts";
 import {
-  createHiddenState,
+  HiddenState,
   noteProcedure,
   noteSettingName,
 } from "../wire/hidden_state.ts";
-import { MoveObstacle } from "./line.ts";
+import { MoveObstacle, type RawRows } from "./line.ts";
 
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
@@ -122,7 +122,7 @@ where case when relpersistence ${IS} 'u' and relkind ${IS} 'S' then
 
 /** Whether the rows of {@linkcode DATABASE_FACTS} have an unlogged sequence. */
 export function hasUnloggedSequence(
-  rows: readonly (readonly RawText[])[],
+  rows: RawRows,
 ): boolean {
   return rows.some(([kind, , , extra]) =>
     kind === "unlogged" && extra?.includes("S")
@@ -176,9 +176,9 @@ function runsArgument(code: string, names: readonly string[]): boolean {
 
 /** Reads the rows of {@linkcode DATABASE_FACTS}. */
 export function databaseFactsOf(
-  rows: readonly (readonly RawText[])[],
+  rows: RawRows,
 ): DatabaseMoveFacts {
-  const ofKind = (kind: string): (readonly RawText[])[] =>
+  const ofKind = (kind: string): RawRows =>
     rows.filter(([one]) => one === kind);
   const declared = (name: string): RawText[] =>
     ofKind("declared").find(([, one]) => one === `pgraft.${name}`)?.[2]
@@ -199,7 +199,7 @@ export function databaseFactsOf(
     }),
   );
   const unused = new Set(ofKind("unused").map(([, file]) => file));
-  const named = createHiddenState();
+  const named = new HiddenState();
   for (const name of [...presets.keys(), ...declared("session_settings")]) {
     noteSettingName(named, name);
   }
@@ -216,7 +216,7 @@ export function databaseFactsOf(
         )
     ) continue;
     const [extension = "", ...parameters] = extra.split(" ");
-    const found = createHiddenState();
+    const found = new HiddenState();
     const code = noteProcedure(found, text);
     found.settings.forEach((one) => settings.add(one));
     if (isAmong(stateless, name) || isAmong(stateless, extension)) continue;

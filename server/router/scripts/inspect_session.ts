@@ -2,9 +2,8 @@ import { type Lsn, parseLsn } from "../../../base/mod.ts";
 import {
   decodeRawText,
   encodeRawMessage,
-  type RawMessage,
   type RawText,
-} from "../wire/framing.ts";
+} from "../../../pg/protocol/mod.ts";
 import {
   type HiddenState,
   READ_AFTER_SETTING,
@@ -28,6 +27,7 @@ import {
   encodeStatement,
   MoveObstacle,
   OWN_STATEMENT,
+  type RawRows,
   receiveAnswer,
   type RouterScript,
   type ScriptLine,
@@ -84,8 +84,6 @@ interface SessionInspection {
   readonly hasNewStyle: boolean;
   /** What another session of its role has found in the database. The inspection replaces it if it is outdated. */
   readonly shared: { facts: DatabaseMoveFacts | null };
-  /** Receives what the server sends to the client meanwhile. */
-  readonly onOther: (message: RawMessage) => void;
 }
 
 /** Until the end of the request, the client waits for no lock and no long search. */
@@ -151,7 +149,7 @@ function prepareCommandOf(name: RawText, query: RawText): RawText | null {
 }
 
 function statementsOf(
-  rows: ServerAnswer["rows"],
+  rows: RawRows,
   hasNewStyle: boolean,
 ): SessionStatement[] | MoveObstacle {
   const statements: SessionStatement[] = [];
@@ -200,14 +198,15 @@ function obstacleOf(
 /** Asks an idle session what it has set up. It is unchanged afterwards. */
 export function* inspectSession(
   server: ScriptLine,
-  { notes, names: more, hasNewStyle, shared, onOther }: SessionInspection,
+  inspection: SessionInspection,
 ): RouterScript<SessionSnapshot | MoveObstacle> {
+  const { notes, hasNewStyle, shared } = inspection;
   function* request(messages: RawText): RouterScript<ServerAnswer> {
     yield* server.send(messages + SYNC_MESSAGE);
-    const answer = yield* receiveAnswer(server, onOther);
+    const answer = yield* receiveAnswer(server);
     if (answer.error === null) return answer;
     yield* server.send(CLOSE_OWN_STATEMENT + SYNC_MESSAGE);
-    yield* receiveAnswer(server, onOther);
+    yield* receiveAnswer(server);
     return answer;
   }
   const unreadable = ({ error }: ServerAnswer): MoveObstacle =>
@@ -229,7 +228,7 @@ export function* inspectSession(
       READ_AFTER_SETTING,
       ...facts.settings,
       ...notes?.settings ?? [],
-      ...more,
+      ...inspection.names,
     ]),
   ].join(",");
   const state = yield* request(encodeStatement(STATE, [names]));
@@ -239,13 +238,7 @@ export function* inspectSession(
   if (state.error || lsn === null) return unreadable(state);
   if (isCached && version !== facts.version) {
     const own = { facts: null };
-    const found = yield* inspectSession(server, {
-      notes,
-      names: more,
-      hasNewStyle,
-      shared: own,
-      onOther,
-    });
+    const found = yield* inspectSession(server, { ...inspection, shared: own });
     shared.facts = own.facts;
     return found;
   }
@@ -264,7 +257,7 @@ export function* inspectSession(
   // This fails where a table has changed, and a new server would return other columns than the client expects.
   for (let at = 0; at < statements.length; at++) {
     const describe = statements.slice(at).map(({ name }) =>
-      encodeRawMessage({ type: "D", body: `S${name}\0` })
+      encodeRawMessage("D", `S${name}\0`)
     );
     const answer = yield* request(LIMITS + describe.join(""));
     if (answer.error === null) break;
@@ -291,7 +284,7 @@ interface SessionSettings {
 
 /** Reads the rows of {@linkcode SESSION_SETTINGS}, and skips all others. */
 function sessionSettingsOf(
-  rows: readonly (readonly RawText[])[],
+  rows: RawRows,
 ): SessionSettings {
   const own: [RawText, RawText][] = [];
   const custom = new Map<RawText, [RawText, RawText]>();
@@ -345,57 +338,47 @@ function encodePrepare({ kind, name, text, types }: SessionStatement): RawText {
   return message + SYNC_MESSAGE + (kind === "sql" ? CLOSE_OWN_STATEMENT : "");
 }
 
-/** What {@linkcode rebuildSession} needs. */
-interface SessionRebuild {
-  readonly snapshot: SessionSnapshot;
-  /** The body of the client's last Parse without a name; empty for none. */
-  readonly unnamed: RawText;
-  /** A setting that the router itself decides on this server, so that it is neither set nor compared. */
-  readonly exempt: string | null;
-  /** Receives parameter changes. */
-  readonly onOther: (message: RawMessage) => void;
-}
-
 /**
  * Sets up a new session like an earlier one, and checks that its settings are the same. It runs no statement of the
  * client: it only prepares them.
  *
  * @returns Why the new session is not like the earlier one; null if it is.
+ * @param unnamed The body of the client's last Parse without a name; empty for none.
+ * @param exempt A setting that the router itself decides on this server, so that it is neither set nor compared.
  * @throws {ServerRefusal} If the server refuses a setting.
  */
 export function* rebuildSession(
   server: ScriptLine,
-  { snapshot: { settings, statements, names }, unnamed, exempt, onOther }:
-    SessionRebuild,
+  { settings, statements, names }: SessionSnapshot,
+  unnamed: RawText,
+  exempt: string | null,
 ): RouterScript<MoveObstacle | null> {
   const own = settings.own.filter(([name]) => name !== exempt);
   yield* server.send([
     ...own.map((setting) => encodeStatement(SET, setting)),
     SYNC_MESSAGE,
     ...statements.map(encodePrepare),
-    ...unnamed === ""
-      ? []
-      : [encodeRawMessage({ type: "P", body: unnamed }), SYNC_MESSAGE],
+    unnamed && encodeRawMessage("P", unnamed) + SYNC_MESSAGE,
     CLOSE_OWN_STATEMENT,
     encodeStatement(SESSION_SETTINGS, [names]),
     SYNC_MESSAGE,
   ].join(""));
-  const { error } = yield* receiveAnswer(server, onOther);
+  const { error } = yield* receiveAnswer(server);
   if (error) throw error;
   // The former server does not check a statement without a result until it is executed.
   const stale: SessionStatement[] = [];
   for (const statement of statements) {
-    const { error } = yield* receiveAnswer(server, onOther);
+    const { error } = yield* receiveAnswer(server);
     if (error && !isStaleStatementError(error.code)) throw error;
     if (error) stale.push({ ...statement, kind: "stale" });
   }
   // An error is ignored: the earlier server may have refused that statement too, or its table is gone since.
-  if (unnamed !== "") yield* receiveAnswer(server, onOther);
-  const rebuilt = yield* receiveAnswer(server, onOther);
+  if (unnamed !== "") yield* receiveAnswer(server);
+  const rebuilt = yield* receiveAnswer(server);
   if (rebuilt.error) throw rebuilt.error;
   for (const statement of stale) {
     yield* server.send(encodePrepare(statement));
-    const { error } = yield* receiveAnswer(server, onOther);
+    const { error } = yield* receiveAnswer(server);
     if (error) throw error;
   }
   const others = differingSettings(settings, sessionSettingsOf(rebuilt.rows))

@@ -1,16 +1,17 @@
 import {
   encodeRawMessage,
+  encodeValues,
   rawInteger,
   rawIntegerAt,
   type RawMessage,
   type RawText,
-} from "../wire/framing.ts";
+} from "../../../pg/protocol/mod.ts";
 
 /** The name of the router's own prepared statement. An unnamed one would replace the client's. */
 export const OWN_STATEMENT = "pgraft_router";
 
 /** Ends a request of the extended protocol. */
-export const SYNC_MESSAGE: RawText = encodeRawMessage({ type: "S", body: "" });
+export const SYNC_MESSAGE: RawText = encodeRawMessage("S");
 
 /** Work that pauses until a socket is ready or an answer has come. */
 export type RouterScript<T> = Generator<void, T, void>;
@@ -19,35 +20,37 @@ export type RouterScript<T> = Generator<void, T, void>;
 export interface ScriptLine {
   send(text: RawText): RouterScript<void>;
   receive(): RouterScript<RawMessage>;
+  /** The hash of the TLS server's certificate for channel binding; empty if its algorithm has none (RFC 5929), null without TLS. */
+  certificateHash(): RawText | null;
+  /** Collects the notifications and parameter changes, which are meant for the client. */
+  readonly others: RawMessage[];
 }
 
 /** The server has answered with an error. */
 export class ServerRefusal extends Error {
+  override readonly name = "ServerRefusal";
   /** The SQLSTATE. */
   readonly code: string;
-  /** The body of the ErrorResponse. */
-  readonly body: RawText;
 
-  /** Creates the error from the body of an ErrorResponse. */
-  constructor(body: RawText) {
+  /** `body` is that of the ErrorResponse. */
+  constructor(readonly body: RawText) {
     const field = (letter: string): string =>
       body.split("\0").find((one) => one.startsWith(letter))?.slice(1) ?? "";
     super(field("M"));
-    this.name = "ServerRefusal";
     this.code = field("C");
-    this.body = body;
   }
 }
 
-/** Encodes Parse. */
 export function encodeParse(
   name: RawText,
   text: RawText,
   types: readonly number[] = [],
 ): RawText {
-  const oids = types.map((oid) => rawInteger(oid, 4)).join("");
-  const body = `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`;
-  return encodeRawMessage({ type: "P", body });
+  const oids = types.map((oid) => rawInteger(oid)).join("");
+  return encodeRawMessage(
+    "P",
+    `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`,
+  );
 }
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
@@ -55,35 +58,34 @@ export function encodeStatement(
   text: RawText,
   parameters: readonly RawText[] = [],
 ): RawText {
-  const values = parameters.map((one) => rawInteger(one.length, 4) + one);
-  const bind = `\0${OWN_STATEMENT}\0\0\0${rawInteger(values.length, 2)}${
-    values.join("")
-  }\0\0`;
   return encodeParse(OWN_STATEMENT, text) +
-    encodeRawMessage({ type: "B", body: bind }) +
-    encodeRawMessage({ type: "E", body: "\0\0\0\0\0" }) +
-    CLOSE_OWN_STATEMENT;
+    encodeRawMessage(
+      "B",
+      `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`,
+    ) +
+    encodeRawMessage("E", "\0\0\0\0\0") + CLOSE_OWN_STATEMENT;
 }
 
 /** Removes the router's statement. An error skips the rest of a request, so this also goes into one of its own. */
-export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage({
-  type: "C",
-  body: `S${OWN_STATEMENT}\0`,
-});
+export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage(
+  "C",
+  `S${OWN_STATEMENT}\0`,
+);
+
+/** A null value is an empty text. */
+export type RawRows = readonly (readonly RawText[])[];
 
 /** The server's answer to one request. */
 export interface ServerAnswer {
-  /** A null value is an empty text. */
-  readonly rows: readonly (readonly RawText[])[];
+  readonly rows: RawRows;
   /** How many statements were described. */
   readonly descriptions: number;
   readonly error: ServerRefusal | null;
 }
 
-/** Reads up to the next ReadyForQuery. `onOther` gets notifications and parameter changes, which are the client's. */
+/** Reads up to the next ReadyForQuery. */
 export function* receiveAnswer(
   server: ScriptLine,
-  onOther: (message: RawMessage) => void,
 ): RouterScript<ServerAnswer> {
   const rows: RawText[][] = [];
   let error: ServerRefusal | null = null;
@@ -94,7 +96,7 @@ export function* receiveAnswer(
     if (type === "T" || type === "n") descriptions += 1;
     if (type === "D") rows.push(valuesOf(body));
     if (type === "E") error = new ServerRefusal(body);
-    if (type === "A" || type === "S") onOther(message);
+    if (type === "A" || type === "S") server.others.push(message);
   }
 }
 
@@ -131,13 +133,11 @@ const MOVE_OBSTACLES = {
 
 /** Why a session can't move. */
 export class MoveObstacle {
-  readonly reason: keyof typeof MOVE_OBSTACLES;
   /** Continues the words "a session that". */
   readonly text: string;
 
   /** `cause` names the function, relation or setting. */
-  constructor(reason: keyof typeof MOVE_OBSTACLES, cause = "") {
-    this.reason = reason;
+  constructor(readonly reason: keyof typeof MOVE_OBSTACLES, cause = "") {
     this.text = MOVE_OBSTACLES[reason] + (cause === "" ? "" : ` (${cause})`);
   }
 }

@@ -1,9 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  type BackendParser,
-  createBackendParser,
-  parseBackendMessages,
-} from "./backend_parser.ts";
+import { BackendParser } from "./parsers.ts";
 
 function message(type: string, body: readonly number[] | string): number[] {
   const bytes = typeof body === "string"
@@ -38,11 +34,11 @@ function feed(bytes: readonly number[], pieceSize: number): {
   passed: number;
   answers: BackendParser;
 } {
-  const answers = createBackendParser();
+  const answers = new BackendParser();
   let passed = 0;
   for (let at = 0; at < bytes.length; at += pieceSize) {
     const piece = Uint8Array.from(bytes.slice(at, at + pieceSize));
-    const took = parseBackendMessages(answers, piece, piece.length);
+    const took = answers.parse(piece, piece.length);
     passed += took;
     if (took < piece.length) break;
   }
@@ -50,7 +46,7 @@ function feed(bytes: readonly number[], pieceSize: number): {
 }
 
 for (const pieceSize of [1, 2, 3, 5, 7, 64, 10_000]) {
-  Deno.test(`parseBackendMessages() reads keys and ends in pieces of ${pieceSize} bytes`, () => {
+  Deno.test(`BackendParser reads keys and ends in pieces of ${pieceSize} bytes`, () => {
     const bytes = [
       ...KEY,
       ...READY,
@@ -67,7 +63,7 @@ for (const pieceSize of [1, 2, 3, 5, 7, 64, 10_000]) {
     );
   });
 
-  Deno.test(`parseBackendMessages() lets no success pass after a cancelled wait, in pieces of ${pieceSize} bytes`, () => {
+  Deno.test(`BackendParser lets no success pass after a cancelled wait, in pieces of ${pieceSize} bytes`, () => {
     const before = [...KEY, ...READY, ...ROW];
     const bytes = [...before, ...CANCELLED, ...DONE, ...READY];
     const { passed } = feed(bytes, pieceSize);
@@ -78,15 +74,15 @@ for (const pieceSize of [1, 2, 3, 5, 7, 64, 10_000]) {
   });
 }
 
-Deno.test("parseBackendMessages() passes on what is no message", () => {
-  const answers = createBackendParser();
+Deno.test("BackendParser passes on what is no message", () => {
+  const answers = new BackendParser();
   const bytes = Uint8Array.of(1, 0, 0, 0, 1, 5, 5);
   assertEquals(
-    parseBackendMessages(answers, bytes, bytes.length),
+    answers.parse(bytes, bytes.length),
     bytes.length,
   );
   assertEquals(
-    parseBackendMessages(answers, bytes, bytes.length),
+    answers.parse(bytes, bytes.length),
     bytes.length,
   );
 });

@@ -1,14 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { createBackendParser, parseBackendMessages } from "./backend_parser.ts";
-import { bytesOfRawText, encodeRawMessage, rawInteger } from "./framing.ts";
 import {
-  createFrontendParser,
-  discountCopySyncs,
-  type FrontendParser,
-  isConversationIdle,
-  parseFrontendMessages,
-  unnamedStatementOf,
-} from "./frontend_parser.ts";
+  bytesOfRawText,
+  encodeRawMessage,
+  rawInteger,
+} from "../../../pg/protocol/mod.ts";
+import { BackendParser, FrontendParser } from "./parsers.ts";
 
 const PIECE_SIZES = [1, 7, 100_000];
 
@@ -24,23 +20,20 @@ function inPieces(
 
 /** A step is `>` and the types of the client's messages, or `<` and the server's. `T` stands for Z in a transaction. */
 function isIdleAfter(steps: string, size: number): boolean {
-  const [client, server] = [createFrontendParser(), createBackendParser()];
+  const [client, server] = [new FrontendParser(), new BackendParser()];
   for (const [side, ...types] of `<Z ${steps}`.trim().split(" ")) {
     const text = types.map((type) =>
-      encodeRawMessage({
-        type: type === "T" ? "Z" : type,
-        body: type === "T" ? "T" : "I",
-      })
+      encodeRawMessage(type === "T" ? "Z" : type, type === "T" ? "T" : "I")
     ).join("");
     inPieces(text, size, (bytes) => {
       if (side === ">") {
-        return parseFrontendMessages(client, bytes, bytes.length);
+        return client.parse(bytes, bytes.length);
       }
-      parseBackendMessages(server, bytes, bytes.length);
-      discountCopySyncs(client, server);
+      server.parse(bytes, bytes.length);
+      client.discountCopySyncs(server);
     });
   }
-  return isConversationIdle(client, server);
+  return client.isIdle(server);
 }
 
 for (
@@ -73,13 +66,13 @@ function parsed(
   size: number,
   ...messages: (readonly [string, string])[]
 ): FrontendParser {
-  const parser = createFrontendParser();
-  const text = messages.map(([type, body]) => encodeRawMessage({ type, body }))
+  const parser = new FrontendParser();
+  const text = messages.map(([type, body]) => encodeRawMessage(type, body))
     .join("");
   inPieces(
     text,
     size,
-    (bytes) => parseFrontendMessages(parser, bytes, bytes.length),
+    (bytes) => parser.parse(bytes, bytes.length),
   );
   return parser;
 }
@@ -88,18 +81,17 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
   const unnamed = ["P", "\0select 1\0\0\0"] as const;
   for (const size of PIECE_SIZES) {
     const after = (...messages: (readonly [string, string])[]): string | null =>
-      unnamedStatementOf(
-        parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages),
-      );
+      parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages)
+        .unnamedStatement();
     assertEquals(after(unnamed, ["P", "named\0select 2\0\0\0"]), unnamed[1]);
     assertEquals(after(unnamed, ["Q", "select 3\0"]), "");
   }
   assertEquals(
-    unnamedStatementOf(parsed(1000, ["P", "\0".repeat(40_000)])),
+    parsed(1000, ["P", "\0".repeat(40_000)]).unnamedStatement(),
     null,
   );
   assertEquals(
-    unnamedStatementOf(parsed(1000, ["P", "\0".repeat(40_000)], ["E", "\0"])),
+    parsed(1000, ["P", "\0".repeat(40_000)], ["E", "\0"]).unnamedStatement(),
     "",
   );
 });

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { rawIntegerAt, type RawText } from "./framing.ts";
+import { rawIntegerAt, type RawText } from "../../../pg/protocol/mod.ts";
 
 /** With more names, they count as computed. */
 const MAX_SETTINGS = 1024;
@@ -51,19 +51,27 @@ interface BoundSetConfig {
 }
 
 /** What some SQL may leave behind in its backend. */
-export interface HiddenState {
+export class HiddenState {
   /** The names of custom settings, in lower case. */
-  readonly settings: Set<RawText>;
+  readonly settings = new Set<RawText>();
   /** Whether it sets a setting for the session whose name is computed. */
-  hasComputedName: boolean;
+  hasComputedName = false;
   /** The command or function whose effect can be neither read nor repeated; null for none. */
-  command: string | null;
+  command: string | null = null;
   /** Whether a procedure calls `currval` or `lastval`. */
-  readsSequence: boolean;
+  readsSequence = false;
   /** Whether a procedure catches errors. */
-  catchesErrors: boolean;
+  catchesErrors = false;
   /** Whether it signals a backend whose process ID it is given. */
-  cancelsByPid: boolean;
+  cancelsByPid = false;
+
+  // Only a session's statements set the rest.
+  /** By the name of a prepared statement, its calls of `set_config` that depend on its parameters. */
+  readonly bound = new Map<RawText, readonly BoundSetConfig[]>();
+  /** The value that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes it. */
+  readAfter: string | null = null;
+  /** Whether a prepared statement may have been read in a style that the server has not reported. */
+  hasHiddenStyle = false;
 }
 
 const SET = new RegExp(
@@ -80,18 +88,6 @@ const COMMAND_WORD =
 /** Its strings are code. */
 const RUNS_STRINGS =
   /(?:^|[;\0])\s{0,99}do\b|\bcreate\s+(?:or\s+replace\s+)?(?:function|procedure)\b|\b(?:query_to_xml\w*|ts_stat|crosstab\w*)\s*\(/;
-
-/** Nothing is found yet. */
-export function createHiddenState(): HiddenState {
-  return {
-    settings: new Set(),
-    hasComputedName: false,
-    command: null,
-    readsSequence: false,
-    catchesErrors: false,
-    cancelsByPid: false,
-  };
-}
 
 /** Records that a setting is named. */
 export function noteSettingName(state: HiddenState, given: RawText): void {
@@ -385,16 +381,6 @@ export function splitStatements(text: RawText): RawText[] {
   return starts.map((start, at) => text.slice(start + 1, starts[at + 1]));
 }
 
-/** What a session's statements have said of state that PostgreSQL does not list. */
-export interface StatementNotes extends HiddenState {
-  /** By the name of a prepared statement, its calls of `set_config` that depend on its parameters. */
-  readonly bound: Map<RawText, readonly BoundSetConfig[]>;
-  /** The value that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes it. */
-  readAfter: string | null;
-  /** Whether a prepared statement may have been read in a style that the server has not reported. */
-  hasHiddenStyle: boolean;
-}
-
 const READ_AFTER =
   /^\s*(?:set\s+(?:session\s+)?pgraft\s*\.\s*read_after\s*(?:=|to\b)\s*([^\s]*)|reset\s+pgraft\s*\.\s*read_after|(?:reset|discard)\s+all)\s*$/;
 
@@ -406,16 +392,6 @@ export function setsStyle(code: string): boolean {
   return STYLE.test(code);
 }
 
-/** Nothing is noted yet. */
-export function createStatementNotes(): StatementNotes {
-  return {
-    ...createHiddenState(),
-    bound: new Map(),
-    readAfter: null,
-    hasHiddenStyle: false,
-  };
-}
-
 /**
  * Notes a whole statement.
  *
@@ -425,7 +401,7 @@ export function createStatementNotes(): StatementNotes {
  * @returns Its code, in lower case and without comments and strings.
  */
 export function noteWholeStatement(
-  notes: StatementNotes,
+  notes: HiddenState,
   name: RawText | null,
   text: RawText,
 ): string {
@@ -464,7 +440,7 @@ function boundValues(body: RawText, from: number): RawText[] {
 }
 
 /** Notes the start of a Bind message, if its statement calls `set_config` with parameters. */
-export function noteBind(notes: StatementNotes, body: RawText): void {
+export function noteBind(notes: HiddenState, body: RawText): void {
   const [portal = "", name, rest] = body.split("\0", 3);
   if (name === undefined || rest === undefined) {
     notes.hasComputedName = true;

@@ -7,7 +7,7 @@ Deno.test("encodeClientRefusal() writes an error as PostgreSQL does", () => {
     message: "no",
     hint: "wait",
   });
-  const view = new DataView(bytes.buffer);
+  const view = new DataView(bytes.buffer, bytes.byteOffset);
   assertEquals(
     [bytes[0], view.getUint32(1)],
     ["E".charCodeAt(0), bytes.length - 1],

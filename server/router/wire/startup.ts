@@ -1,23 +1,26 @@
 import { type HostPort, ipText } from "../../../base/mod.ts";
 import {
+  bytesOfRawText,
   CANCEL_REQUEST,
+  decodeRawText,
+  encodeRawMessage,
   errorResponse,
   GSS_REQUEST,
+  type HbaLogin,
+  MAX_STARTUP_BYTES,
+  PG_PROTOCOL_VERSION,
+  rawIntegerAt,
+  type RawText,
+  rawTextOf,
   SSL_REQUEST,
 } from "../../../pg/protocol/mod.ts";
-import { rawInteger, type RawText, rawTextOf } from "./framing.ts";
 import { READ_AFTER_SETTING } from "./hidden_state.ts";
-
-/** PostgreSQL's limit for a startup packet. */
-export const MAX_STARTUP_BYTES = 10_000;
 
 const TLS_HANDSHAKE = 0x16;
 const MIN_CANCEL_BYTES = 16;
 const MAX_CANCEL_BYTES = 12 + 256;
-const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 /** PostgreSQL cuts longer names off. */
 const MAX_NAME_BYTES = 63;
-const PROTOCOL_3 = 3;
 const READ_AFTER_OPTION = /pgraft\.read[_-]after=(\S*)/i;
 /** PostgreSQL's name in ALPN. */
 export const ALPN_PROTOCOL = "postgresql";
@@ -27,14 +30,31 @@ const RECORD_HEADER_BYTES = 5;
 const HELLO_FIXED_BYTES = 38;
 const SERVER_NAME = 0;
 const ALPN = 16;
+const PROXY_SIGNATURE = "\r\n\r\n\0\r\nQUIT\n";
 const PROXY_FIXED_BYTES = 16;
 /** No load balancer sends a longer header. */
-const MAX_BYTES = 2048;
-const VERSION = 2;
-const LOCAL = 0;
-const PROXY = 1;
-const TCP4 = 0x11;
-const TCP6 = 0x21;
+const MAX_PROXY_BYTES = 2048;
+const PROXY_VERSION = 2;
+/** The two commands: the balancer's own connection, and a client's. */
+const PROXY_LOCAL = 0;
+const PROXY_RELAYED = 1;
+/** By the code of the family: TCP over IPv4 and over IPv6. Other families name no client. */
+const PROXY_HOST_BYTES = new Map([[0x11, 4], [0x21, 16]]);
+
+/** A parsed cancel request. */
+export interface CancelRequest {
+  readonly pid: number;
+  /** In hexadecimal digits. */
+  readonly key: string;
+}
+
+/** Reads the body of BackendKeyData, or the same part of a CancelRequest. */
+export function cancelKeyOf(body: RawText): CancelRequest {
+  return {
+    pid: rawIntegerAt(body),
+    key: bytesOfRawText(body.slice(4)).toHex(),
+  };
+}
 
 /** The kind of a client's first packet. */
 export type FirstPacket =
@@ -47,16 +67,11 @@ export type FirstPacket =
   /** An unencrypted StartupMessage. */
   | { readonly kind: "session" }
   /** A request to cancel the statement of another connection. */
-  | { readonly kind: "cancel"; readonly pid: number; readonly key: string }
+  | ({ readonly kind: "cancel" } & CancelRequest)
   /** Not a PostgreSQL client. */
   | { readonly kind: "bad"; readonly why: string };
 
-/**
- * Parses a client's first packet, only as far as routing needs.
- *
- * @param bytes The bytes received so far.
- * @returns The kind of packet.
- */
+/** Parses the bytes that a client has sent so far, only as far as routing needs. */
 export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
   if (bytes.length < 8) {
@@ -80,11 +95,7 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
         return bad("invalid request length");
       }
       if (bytes.length < size) return { kind: "partial" };
-      return {
-        kind: "cancel",
-        pid: view.getInt32(8),
-        key: formatCancelKey(bytes.subarray(12, size)),
-      };
+      return { kind: "cancel", ...cancelKeyOf(rawTextOf(bytes, 8, size)) };
   }
   if (code >>> 16 < 2 || code >>> 16 > 3) {
     return bad(`protocol ${code >>> 16}.${code & 0xffff} is not known`);
@@ -92,43 +103,31 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 
-/** The user and database in a startup packet. */
-export interface Login {
-  readonly user: string;
-  readonly database: string;
-  /** Whether this is a physical replication connection, which uses no database. */
-  readonly isPhysical: boolean;
-}
-
 /** A login with what else the router needs of its startup packet. */
-export interface StartupParameters extends Login {
+export interface StartupParameters extends HbaLogin {
   /** Whether this is a replication connection of any kind. */
   readonly isReplication: boolean;
   /** The value of `pgraft.read_after`, also from `options`; null for none. */
   readonly readAfter: string | null;
 }
 
-/**
- * Parses the user and database from a complete startup packet, as PostgreSQL does.
- *
- * @param packet The packet.
- * @returns Null if the packet cannot be parsed.
- */
+/** Parses a complete startup packet as PostgreSQL does; null if it is malformed. */
 export function readLogin(packet: Uint8Array): StartupParameters | null {
-  const view = new DataView(packet.buffer, packet.byteOffset, packet.length);
-  if (view.getUint16(4) !== PROTOCOL_3) return null;
+  const text = rawTextOf(packet);
+  if (rawIntegerAt(text, 4) >>> 16 !== PG_PROTOCOL_VERSION >>> 16) return null;
+  const words = text.slice(8, rawIntegerAt(text)).split("\0");
   const parameters = new Map<string, string>();
-  const end = view.getUint32(0);
-  const next = (at: number): number => packet.indexOf(0, at) + 1;
-  for (let at = 8; at < end && packet[at] !== 0;) {
-    const value = next(at);
-    const after = next(value);
-    if (value === 0 || after === 0 || after > end) return null;
+  for (let at = 0; words[at]; at += 2) {
+    const [name = "", value = "", next] = words.slice(at, at + 3);
+    // The name or the value lacks its terminator.
+    if (next === undefined) return null;
     // If a parameter repeats, its last value counts.
-    const name = textOf(packet, at, value);
-    const maxBytes = name === "options" ? MAX_STARTUP_BYTES : MAX_NAME_BYTES;
-    parameters.set(name, textOf(packet, value, after, maxBytes));
-    at = after;
+    parameters.set(
+      name,
+      decodeRawText(
+        name === "options" ? value : value.slice(0, MAX_NAME_BYTES),
+      ),
+    );
   }
   const user = parameters.get("user") ?? "";
   const replication = (parameters.get("replication") ?? "off").toLowerCase();
@@ -145,29 +144,13 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
   };
 }
 
-function textOf(
-  packet: Uint8Array,
-  start: number,
-  end: number,
-  maxBytes = MAX_NAME_BYTES,
-): string {
-  const bytes = packet.subarray(start, end - 1);
-  return DECODER.decode(bytes.subarray(0, maxBytes));
-}
-
 /** Adds a parameter to a startup packet. It overrides an earlier one, and `options`. */
 export function withStartupParameter(
   packet: RawText,
   name: string,
   value: string,
 ): RawText {
-  const body = `${packet.slice(4, -1)}${name}\0${value}\0\0`;
-  return rawInteger(body.length + 4, 4) + body;
-}
-
-/** Formats a cancel key as a string for comparison. */
-export function formatCancelKey(bytes: Uint8Array): string {
-  return bytes.toHex();
+  return encodeRawMessage("", `${packet.slice(4, -1)}${name}\0${value}\0\0`);
 }
 
 function bad(why: string): FirstPacket {
@@ -218,61 +201,32 @@ export type ProxyHeader =
   }
   | { readonly kind: "bad" };
 
-const SIGNATURE = Uint8Array.of(
-  0x0d,
-  0x0a,
-  0x0d,
-  0x0a,
-  0x00,
-  0x0d,
-  0x0a,
-  0x51,
-  0x55,
-  0x49,
-  0x54,
-  0x0a,
-);
-
-/**
- * Reads the header of the PROXY protocol, version 2.
- *
- * @param bytes The bytes received so far.
- * @returns The header.
- */
+/** Reads the header of the PROXY protocol, version 2. */
 export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
-  const known = Math.min(bytes.length, SIGNATURE.length);
-  for (let at = 0; at < known; at++) {
-    if (bytes[at] !== SIGNATURE[at]) return { kind: "bad" };
-  }
+  const start = rawTextOf(bytes.subarray(0, PROXY_SIGNATURE.length));
+  if (!PROXY_SIGNATURE.startsWith(start)) return { kind: "bad" };
   if (bytes.length < PROXY_FIXED_BYTES) return { kind: "partial" };
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const version = view.getUint8(12) >> 4;
   const command = view.getUint8(12) & 0xf;
   const size = PROXY_FIXED_BYTES + view.getUint16(14);
-  if (version !== VERSION || command > PROXY || size > MAX_BYTES) {
+  if (
+    version !== PROXY_VERSION || command > PROXY_RELAYED ||
+    size > MAX_PROXY_BYTES
+  ) {
     return { kind: "bad" };
   }
   if (bytes.length < size) return { kind: "partial" };
-  const from = command === LOCAL ? null : clientOf(view, size);
-  return { kind: "header", size, from };
-}
-
-/** The client's address; null for families other than TCP over IPv4 or IPv6. */
-function clientOf(view: DataView, size: number): HostPort | null {
-  const hostOf = (length: number): string =>
-    ipText(
-      new Uint8Array(view.buffer, view.byteOffset + PROXY_FIXED_BYTES, length),
-    );
-  switch (view.getUint8(13)) {
-    case TCP4:
-      if (size < PROXY_FIXED_BYTES + 12) return null;
-      return { host: hostOf(4), port: view.getUint16(24) };
-    case TCP6:
-      if (size < PROXY_FIXED_BYTES + 36) return null;
-      return { host: hostOf(16), port: view.getUint16(48) };
-    default:
-      return null;
+  const hostBytes = PROXY_HOST_BYTES.get(view.getUint8(13));
+  // The two hosts come first, and then the two ports.
+  const portAt = PROXY_FIXED_BYTES + 2 * (hostBytes ?? 0);
+  if (command === PROXY_LOCAL || !hostBytes || size < portAt + 4) {
+    return { kind: "header", size, from: null };
   }
+  const host = ipText(
+    bytes.subarray(PROXY_FIXED_BYTES, PROXY_FIXED_BYTES + hostBytes),
+  );
+  return { kind: "header", size, from: { host, port: view.getUint16(portAt) } };
 }
 
 /** The SQLSTATE, message and hint with which a client is refused. */
@@ -286,18 +240,14 @@ export interface ClientRefusal {
     | "08P01"
     | "28000";
   readonly message: string;
-  readonly hint: string;
+  readonly hint?: string;
 }
 
-/**
- * Encodes a refusal as PostgreSQL would.
- *
- * @param refusal The error fields.
- * @returns An `ErrorResponse`.
- */
+/** Encodes a refusal as PostgreSQL would. */
 export function encodeClientRefusal(
-  { code, message, hint }: ClientRefusal,
+  { code, ...texts }: ClientRefusal,
 ): Uint8Array {
-  const fields = { severity: "FATAL", sqlState: code, message } as const;
-  return errorResponse(hint === "" ? fields : { ...fields, hint });
+  return bytesOfRawText(
+    errorResponse({ severity: "FATAL", sqlState: code, ...texts }),
+  );
 }

@@ -1,10 +1,6 @@
 import { assertEquals } from "@std/assert";
-import {
-  type FirstPacket,
-  type Login,
-  parseFirstPacket,
-  readLogin,
-} from "./startup.ts";
+import type { HbaLogin } from "../../../pg/protocol/mod.ts";
+import { type FirstPacket, parseFirstPacket, readLogin } from "./startup.ts";
 
 function packet(
   size: number,
@@ -64,7 +60,7 @@ Deno.test("parseFirstPacket() reads whom a cancel request aims at", () => {
 
 const LONG = "x".repeat(70);
 
-const LOGINS: readonly (readonly [string, Login | null])[] = [
+const LOGINS: readonly (readonly [string, HbaLogin | null])[] = [
   ["user\0u\0\0", { user: "u", database: "u", isPhysical: false }],
   ["user\0u\0database\0d\0\0", {
     user: "u",

@@ -3,7 +3,6 @@ import { fileURLToPath } from "node:url";
 import { findAccount, pollUntil, systemClock } from "../../../../base/mod.ts";
 import {
   createInstance,
-  createScramVerifier,
   findBinaries,
   type Instance,
   INSTANCE_POLL_MS,
@@ -14,6 +13,7 @@ import {
   type ServerFileSettings,
   titleOf,
 } from "../../../../pg/instance/mod.ts";
+import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { freePort } from "../../base/ports.ts";
 import {
   noteSharedMemory,

@@ -39,9 +39,9 @@ export interface RouterFixture extends AsyncDisposable {
   /** Changes the cluster view of the router's node. */
   know(change: Partial<FakeClusterView>): void;
   /** Opens a client's connection. */
-  dial(door?: "read_write" | "read_only"): Promise<TestConnection>;
+  dial(portKind?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Opens a client connection and sends the startup packet. */
-  login(door?: "read_write" | "read_only"): Promise<TestConnection>;
+  login(portKind?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Waits until the router's statistics meet a condition. */
   until(holds: (stats: RouterStats) => boolean): Promise<RouterStats>;
 }
@@ -259,8 +259,11 @@ export async function openRouterFixture(
   const wires: TestConnection[] = [];
   const ending = stack.move();
   const { ports } = router;
-  const dial: RouterFixture["dial"] = async (door = "read_write") => {
-    const conn = await Deno.connect({ hostname: HOST, port: ports[door] ?? 0 });
+  const dial: RouterFixture["dial"] = async (portKind = "read_write") => {
+    const conn = await Deno.connect({
+      hostname: HOST,
+      port: ports[portKind] ?? 0,
+    });
     const wire = wireOf(conn);
     wires.push(wire);
     return wire;
@@ -275,8 +278,8 @@ export async function openRouterFixture(
     confirms: () => now.confirms,
     questions: () => now.questions,
     dial,
-    login: async (door) => {
-      const wire = await dial(door);
+    login: async (portKind) => {
+      const wire = await dial(portKind);
       await wire.send(startupPacket());
       return wire;
     },
@@ -317,9 +320,9 @@ export function fakeServerOf(
 export async function establishSession(
   scene: RouterFixture,
   id = 1,
-  door: "read_write" | "read_only" = "read_write",
+  portKind: "read_write" | "read_only" = "read_write",
 ): Promise<{ client: TestConnection; server: TestConnection }> {
-  const client = await scene.login(door);
+  const client = await scene.login(portKind);
   const server = await fakeServerOf(scene, id).session();
   await client.take(GREETING_BYTES);
   return { client, server };

@@ -1,6 +1,6 @@
 import * as v from "valibot";
 import { present } from "../../../../base/mod.ts";
-import { createScramVerifier } from "../../../../pg/instance/mod.ts";
+import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
 import { until } from "../../../kits/nodes/mod.ts";
 import {

@@ -6,7 +6,7 @@ import {
 } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
-import { beginScram, decoyKeys, scramKeys } from "./authentication.ts";
+import { beginScram, decoyKeys, scramKeys } from "./scram.ts";
 
 const BARE = "n=,r=rOprNGfwEbeRWgbNEkqO";
 

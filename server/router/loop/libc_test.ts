@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { decodeAddress, encodeAddress } from "./sockets.ts";
+import { decodeAddress, encodeAddress } from "./libc.ts";
 
 const CASES: readonly (readonly [string, string])[] = [
   ["127.0.0.1", "127.0.0.1"],

@@ -1,0 +1,230 @@
+/**
+ * SCRAM-SHA-256 as PostgreSQL speaks it (RFC 5802, RFC 7677), without I/O.
+ *
+ * @module
+ */
+import {
+  createHash,
+  createHmac,
+  pbkdf2Sync,
+  randomBytes,
+  timingSafeEqual,
+} from "node:crypto";
+import { bytesOfRawText, encodeRawText, type RawText } from "./messages.ts";
+
+/** The mechanism without channel binding, and the one with it (RFC 5929). */
+export const SCRAM = { plain: "SCRAM-SHA-256", plus: "SCRAM-SHA-256-PLUS" };
+
+/** PostgreSQL's default. */
+const ITERATIONS = 4096;
+const SALT_BYTES = 16;
+const KEY_BYTES = 32;
+const NONCE_BYTES = 18;
+const DECOY_SECRET = randomBytes(KEY_BYTES);
+
+/** What a server stores of a password (RFC 5802 §3). It can check a proof, but can't make one. */
+export interface ScramKeys {
+  /** In base64. */
+  readonly salt: string;
+  readonly storedKey: Uint8Array;
+  readonly serverKey: Uint8Array;
+}
+
+/** What a client has sent to prove its password. With the stored key it gives the client's key. */
+export interface ScramProof {
+  readonly kind: "scram";
+  /** The text that the client has signed. */
+  readonly authMessage: RawText;
+  /** In base64. */
+  readonly proof: string;
+}
+
+function hmac(key: Uint8Array, text: RawText): Uint8Array {
+  return createHmac("sha256", key).update(bytesOfRawText(text)).digest();
+}
+
+function sha256(bytes: Uint8Array): Uint8Array {
+  return createHash("sha256").update(bytes).digest();
+}
+
+/** Turns a client's key into its proof, and the proof back into the key. */
+function mask(
+  bytes: Uint8Array,
+  storedKey: Uint8Array,
+  authMessage: RawText,
+): Uint8Array {
+  const signature = hmac(storedKey, authMessage);
+  return Uint8Array.from(bytes, (byte, at) => byte ^ (signature[at] ?? 0));
+}
+
+/** Whatever is not a key gives no bytes, and so matches nothing. */
+function decodeKey(base64 = ""): Uint8Array {
+  return bytesOfRawText(
+    /^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "",
+  );
+}
+
+/** Derives a password's keys with a new salt. */
+export function scramKeys(password: string): ScramKeys {
+  const salt = randomBytes(SALT_BYTES);
+  const salted = pbkdf2Sync(
+    password.normalize("NFKC"),
+    salt,
+    ITERATIONS,
+    KEY_BYTES,
+    "sha256",
+  );
+  return {
+    salt: salt.toBase64(),
+    storedKey: sha256(hmac(salted, "Client Key")),
+    serverKey: hmac(salted, "Server Key"),
+  };
+}
+
+/**
+ * Makes mock keys for an unknown user. The salt is stable, like a real user's, and no password matches. PBKDF2 is
+ * skipped, because any client can send any name.
+ */
+export function decoyKeys(user: string): ScramKeys {
+  return {
+    salt: hmac(DECOY_SECRET, encodeRawText(user)).subarray(0, SALT_BYTES)
+      .toBase64(),
+    storedKey: randomBytes(KEY_BYTES),
+    serverKey: randomBytes(KEY_BYTES),
+  };
+}
+
+/** Returns what PostgreSQL accepts and stores in place of a password: `SCRAM-SHA-256$4096:…$…:…`. */
+export function createScramVerifier(password: string): string {
+  const { salt, storedKey, serverKey } = scramKeys(password);
+  return `${SCRAM.plain}$${ITERATIONS}:${salt}$${storedKey.toBase64()}:${serverKey.toBase64()}`;
+}
+
+/** No proof matches the keys of a text that is not a SCRAM verifier. */
+export function parseScramVerifier(verifier: string | null): ScramKeys {
+  const [, salt = "", stored, server] =
+    /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/.exec(verifier ?? "") ?? [];
+  return { salt, storedKey: decodeKey(stored), serverKey: decodeKey(server) };
+}
+
+/** Returns an attribute of a message, such as `s` for the salt; empty if it is missing. */
+export function scramAttribute(message: RawText, name: string): RawText {
+  return message.split(",").find((one) => one.startsWith(`${name}=`))?.slice(
+    2,
+  ) ?? "";
+}
+
+export function createScramNonce(): string {
+  return randomBytes(NONCE_BYTES).toBase64();
+}
+
+/** Splits the body of a SASLInitialResponse. The header and the bare message make the client-first-message. */
+export function parseClientFirst(
+  body: RawText,
+): { mechanism: string; header: RawText; bare: RawText } {
+  const [mechanism = ""] = body.split("\0", 1);
+  const message = body.slice(mechanism.length + 5);
+  const [header = ""] = /^[^,]*,[^,]*,/.exec(message) ?? [];
+  return { mechanism, header, bare: message.slice(header.length) };
+}
+
+export function serverFirstOf(
+  bare: RawText,
+  salt: string,
+  iterations = `${ITERATIONS}`,
+): RawText {
+  return `r=${
+    scramAttribute(bare, "r")
+  }${createScramNonce()},s=${salt},i=${iterations}`;
+}
+
+/** Without a key the proof is a wrong one. */
+export function clientFinalOf(
+  bare: RawText,
+  serverFirst: RawText,
+  binding: RawText,
+  clientKey: Uint8Array | null,
+): RawText {
+  const unsigned = `c=${btoa(binding)},r=${scramAttribute(serverFirst, "r")}`;
+  const key = clientKey ?? randomBytes(KEY_BYTES);
+  return `${unsigned},p=${
+    mask(key, sha256(key), `${bare},${serverFirst},${unsigned}`).toBase64()
+  }`;
+}
+
+/** Why a client-final-message does not belong to this channel and exchange; null if it does. */
+export function scramMismatch(
+  serverFirst: RawText,
+  clientFinal: RawText,
+  binding: RawText,
+): string | null {
+  if (scramAttribute(clientFinal, "c") !== btoa(binding)) {
+    return "SCRAM channel binding check failed";
+  }
+  return scramAttribute(clientFinal, "r") === scramAttribute(serverFirst, "r")
+    ? null
+    : "the client has changed the SCRAM nonce";
+}
+
+export function scramProofOf(
+  bare: RawText,
+  serverFirst: RawText,
+  clientFinal: RawText,
+): ScramProof {
+  const [unsigned, proof = ""] = clientFinal.split(",p=");
+  return {
+    kind: "scram",
+    authMessage: `${bare},${serverFirst},${unsigned}`,
+    proof,
+  };
+}
+
+/** Returns the key with which the client logs in; null if the proof is not one of these keys' password. */
+export function recoverClientKey(
+  { authMessage, proof }: ScramProof,
+  { storedKey }: ScramKeys,
+): Uint8Array | null {
+  const key = mask(decodeKey(proof), storedKey, authMessage);
+  return storedKey.length === KEY_BYTES &&
+      timingSafeEqual(sha256(key), storedKey)
+    ? key
+    : null;
+}
+
+/** The message by which a server shows that it has the keys. */
+export function serverFinalOf(
+  { authMessage }: ScramProof,
+  { serverKey }: ScramKeys,
+): RawText {
+  return `v=${hmac(serverKey, authMessage).toBase64()}`;
+}
+
+/**
+ * Begins an exchange as a server that offers no channel binding; null if the client's message is malformed. `finish`
+ * returns the server-final-message, or null if the proof is wrong.
+ */
+export function beginScram(
+  keys: ScramKeys,
+  clientFirst: RawText,
+): {
+  readonly serverFirst: RawText;
+  finish(clientFinal: RawText): RawText | null;
+} | null {
+  const [, header, bare] =
+    /^([ny],(?:a=[^,]*)?,)(n=[^,]*,r=[\x21-\x2b\x2d-\x7e]+)$/.exec(
+      clientFirst,
+    ) ?? [];
+  if (!header || !bare) return null;
+  const serverFirst = serverFirstOf(bare, keys.salt);
+  return {
+    serverFirst,
+    finish: (clientFinal) => {
+      const proof = scramProofOf(bare, serverFirst, clientFinal);
+      const fits = /^c=[^,]*,r=[^,]*,p=[^,]*$/.test(clientFinal) &&
+        !scramMismatch(serverFirst, clientFinal, header);
+      return fits && recoverClientKey(proof, keys)
+        ? serverFinalOf(proof, keys)
+        : null;
+    },
+  };
+}

@@ -1,0 +1,551 @@
+/** @import { BackupsJson, MemberJson, MemberVitalsJson, OverviewJson, PageView, SessionJson } from "./types.ts" */
+import {
+  backupAction,
+  maintenanceAction,
+  reloadAction,
+  restartAction,
+  restoreAction,
+  rollbackAction,
+  settingAction,
+  signalAction,
+  switchoverAction,
+} from "./actions.js";
+import { actionButton } from "./dialog.js";
+import {
+  dataTable,
+  differenceText,
+  factList,
+  flag,
+  h,
+  missingMembers,
+  panel,
+  quiet,
+  tag,
+  tokenMay,
+  whenRead,
+} from "./dom.js";
+import {
+  ageText,
+  asSentence,
+  byId,
+  countText,
+  nodeName,
+  sizeText,
+  spanText,
+  timeText,
+} from "./format.js";
+import { changeTitle, roleText, stateText } from "./picture.js";
+import { nodeNowMs, state } from "./state.js";
+
+const LOG_LINES = 100;
+
+/** @param {OverviewJson} overview */
+function memberOf(overview) {
+  return overview.cluster.members.find(({ id }) => `${id}` === state.route[1]);
+}
+
+/**
+ * @param {OverviewJson} overview
+ * @param {MemberJson} member
+ * @param {MemberVitalsJson | undefined} vitals
+ */
+function factsOf(overview, member, vitals) {
+  const { cluster } = overview;
+  const { upstream_id: upstream, order, host, port, tags } = member;
+  const sessions = vitals?.sessions ?? null;
+  const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${
+    sizeText(member.replay_lag_bytes ?? 0)
+  } to replay`;
+  return factList([
+    [
+      "Role",
+      `${roleText(cluster, member)}, ${stateText(overview, member)}${
+        member.maintenance ? ", in maintenance" : ""
+      }`,
+    ],
+    ["Trouble", member.trouble ?? member.config?.fault ?? null],
+    [
+      "Streams from",
+      upstream ? `${nodeName(upstream)}; ${lag}` : null,
+    ],
+    [
+      "Sessions",
+      sessions === null
+        ? null
+        : `${countText(sessions)} of ${vitals?.connection_limit}`,
+    ],
+    ["Waits for a restart", member.config?.pending_restart.join(", ") ?? null],
+    [
+      "PostgreSQL",
+      host ? `${member.postgresql_version} at ${host}:${port}` : null,
+    ],
+    ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],
+    ["pgraft", `${vitals?.version} at ${member.api}`],
+    ["Raft", `${member.raft} at ${member.raft_address}`],
+    [
+      "Tags",
+      Object.entries(tags).flatMap(([name, value]) =>
+        value === true ? name : []
+      ).join(", "),
+    ],
+    [
+      "Last task",
+      order
+        ? `${order.kind} at ${
+          timeText(order.at_ms)
+        }: ${order.state} ${order.why}`
+        : null,
+    ],
+  ]);
+}
+
+/** @param {MemberVitalsJson["disks"]} disks */
+function disksOf(disks) {
+  if (disks.length === 0) return quiet("The node has not reported its disks.");
+  return disks.map(({ path, free_bytes: free, size_bytes: size }) =>
+    tag(
+      "div.disk",
+      tag("code", path),
+      h("span.bar", { style: { "--share": `${1 - free / size}` } }),
+      tag("small", `${sizeText(free)} of ${sizeText(size)} free`),
+    )
+  );
+}
+
+function slotsOf() {
+  return whenRead(
+    "slots",
+    ({ slots, missing }) =>
+      missing.length > 0 ? missingMembers(missing) : dataTable(
+        ["Slot", "Type", "Reader", "Keeps", "May keep more"],
+        slots.map((slot) => [
+          slot.name,
+          slot.database ? `${slot.type}, in ${slot.database}` : slot.type,
+          slot.wal_status === "lost"
+            ? "has lost WAL"
+            : slot.active
+            ? "connected"
+            : "none",
+          sizeText(slot.retained_bytes),
+          slot.safe_bytes === null
+            ? "no limit"
+            : sizeText(Math.max(0, slot.safe_bytes)),
+        ]),
+        "It has no replication slots.",
+      ),
+  );
+}
+
+/** @param {MemberJson} member */
+function logPanel({ id, kind }) {
+  const isServer = state.route[2] === "postgresql";
+  const tabs = [
+    h(
+      "a.tab",
+      { href: `#/node/${id}`, "aria-current": !isServer && "true" },
+      "pgraft",
+    ),
+    kind === "data" &&
+    h("a.tab", {
+      href: `#/node/${id}/postgresql`,
+      "aria-current": isServer && "true",
+    }, "PostgreSQL"),
+  ];
+  if (!tokenMay("administer")) {
+    return panel("Log", null, quiet("Only administrators see the logs."));
+  }
+  return panel(
+    "Log",
+    tabs,
+    whenRead("log", ({ lines }) =>
+      h(
+        "div.log",
+        { tabindex: 0, role: "group", "aria-label": "Log lines" },
+        tag("pre", lines.join("\n")),
+      )),
+  );
+}
+
+/** @type {PageView} One node. */
+export const NODE_VIEW = {
+  reads(overview) {
+    const member = memberOf(overview);
+    if (!member) return {};
+    const isServer = state.route[2] === "postgresql";
+    return {
+      ...member.kind === "data" && { slots: `/v1/slots?node=${member.id}` },
+      ...tokenMay("administer") &&
+        {
+          log:
+            `/v1/nodes/${member.id}/logs?lines=${LOG_LINES}&postgresql=${isServer}`,
+        },
+    };
+  },
+  render(overview) {
+    const { cluster, members } = overview;
+    const member = memberOf(overview);
+    if (!member) return quiet("This node is not a member.");
+    const { id, name, kind, maintenance } = member;
+    const vitals = byId(members, id);
+    const actions = kind === "data" && [
+      id !== cluster.primary?.id &&
+      actionButton("Make it the primary…", switchoverAction(cluster, id)),
+      actionButton("Restart…", restartAction(cluster, `${id}`)),
+      actionButton("Reload…", reloadAction(cluster, `${id}`)),
+      actionButton(
+        maintenance ? "End maintenance…" : "Maintenance…",
+        maintenanceAction(member),
+      ),
+    ];
+    return [
+      tag(
+        "div.columns",
+        panel(name, actions, factsOf(overview, member, vitals)),
+        panel("Disks", null, disksOf(vitals?.disks ?? [])),
+      ),
+      kind === "data" && panel("Replication slots", null, slotsOf()),
+      logPanel(member),
+    ];
+  },
+};
+
+/**
+ * Puts each waiting session below the one that blocks it. Idle sessions that block nobody are left out.
+ *
+ * @param {readonly SessionJson[]} sessions Those of one member.
+ * @returns {{ session: SessionJson, depth: number }[]}
+ */
+export function sessionTree(sessions) {
+  const busy = sessions.filter(({ state, blocking }) =>
+    blocking || state !== "idle"
+  );
+  const byPid = new Map(busy.map((one) => [one.pid, one]));
+  // In a queue for one lock all before a session block it. It is shown below the one that has the lock.
+  const children = Map.groupBy(busy, ({ blocked_by: pids }) => {
+    const blockers = pids.flatMap((pid) => byPid.get(pid) ?? []);
+    return blockers.find(({ blocked_by }) => blocked_by.length === 0) ??
+      blockers[0];
+  });
+  /** @type {Map<SessionJson, number>} */
+  const depths = new Map();
+  /** @type {(session: SessionJson, depth: number) => void} */
+  const visit = (session, depth) => {
+    if (depths.has(session)) return;
+    depths.set(session, depth);
+    for (const child of children.get(session) ?? []) visit(child, depth + 1);
+  };
+  // The sessions of a deadlock have no root, and are found in the second pass.
+  for (const session of [...children.get(undefined) ?? [], ...busy]) {
+    visit(session, 0);
+  }
+  return [...depths].map(([session, depth]) => ({ session, depth }));
+}
+
+const MAX_INDENTS = 4;
+
+/**
+ * @param {SessionJson} session
+ * @returns {[tone: string, text: string]}
+ */
+function doingOf(
+  { waits_for_standbys, blocked_by: blockers, blocking, state, wait },
+) {
+  if (waits_for_standbys) return ["warning", "waits for standbys"];
+  if (blockers.length > 0) {
+    return [
+      "warning",
+      `waits for ${
+        blockers.map((pid) => pid || "a prepared transaction").join(", ")
+      }`,
+    ];
+  }
+  if (blocking) return ["problem", `blocks others, ${state}`];
+  return [
+    "ok",
+    state !== "active"
+      ? state ?? "starting"
+      : wait
+      ? `running, ${wait}`
+      : "running",
+  ];
+}
+
+/**
+ * @param {SessionJson} session
+ * @param {number} depth
+ */
+function sessionRow(session, depth) {
+  const { pid, user, database, application, client, statement, state } =
+    session;
+  const [tone, doing] = doingOf(session);
+  const who = [
+    user ?? "autovacuum",
+    database && `in ${database}`,
+    client && `from ${client}`,
+    application && `(${application})`,
+  ];
+  return h(
+    `li.session.${tone}`,
+    {
+      key: `${pid} ${session.session_start}`,
+      "aria-level": depth + 1,
+      style: { "--depth": `${Math.min(depth, MAX_INDENTS)}` },
+    },
+    tag(
+      "div",
+      tag(
+        "p",
+        tag("strong", pid),
+        " ",
+        tag("span.doing", doing),
+        ` for ${ageText(session.state_ms ?? 0)}`,
+      ),
+      tag("small", who.filter(Boolean).join(" ")),
+      statement !== null && tag("pre", statement),
+      session.waits_for_standbys &&
+        quiet(
+          "It can't be cancelled: its client would be told of a commit that no standby holds.",
+        ),
+    ),
+    tag(
+      "div.row",
+      state === "active" && !session.waits_for_standbys &&
+        actionButton("Cancel…", signalAction("cancel", session)),
+      actionButton("Terminate…", signalAction("terminate", session)),
+    ),
+  );
+}
+
+/** @type {PageView} What the database does now. */
+export const ACTIVITY_VIEW = {
+  reads: () => ({ sessions: "/v1/sessions?shared=true" }),
+  render: (overview) =>
+    whenRead("sessions", ({ sessions, totals, missing }) => {
+      const primary = overview.cluster.primary?.id;
+      const members = totals.toSorted((a, b) =>
+        Number(b.member_id === primary) - Number(a.member_id === primary)
+      );
+      return [
+        members.map(({ member, member_id: id, sessions: total }) => {
+          const tree = sessionTree(
+            sessions.filter(({ member_id }) => member_id === id),
+          );
+          return panel(
+            `${member}${id === primary ? ", the primary" : ""}`,
+            tag("span.quiet", countText(total, "session")),
+            tree.length === 0
+              ? quiet("No statement runs, and no transaction is open.")
+              : tag(
+                "ul.stack",
+                tree.map(({ session, depth }) => sessionRow(session, depth)),
+              ),
+          );
+        }),
+        missing.length > 0 && missingMembers(missing),
+      ];
+    }),
+};
+
+function changesOf() {
+  return whenRead("history", ({ history }) =>
+    dataTable(
+      ["When", "What", "Why", "Pause of writes"],
+      history.map((record) => [
+        timeText(record.lost_at_ms),
+        record.from
+          ? h(
+            "a",
+            { href: `#/change/${record.epoch}` },
+            changeTitle(record),
+          )
+          : changeTitle(record),
+        [
+          record.detail,
+          record.possible_loss
+            ? flag(
+              `Commits may have been lost, because ${record.possible_loss}.`,
+            )
+            : null,
+        ],
+        record.gap_ms === null ? "–" : `≤ ${spanText(record.gap_ms)}`,
+      ]),
+      "There is no database yet.",
+    ));
+}
+
+function versionsOf() {
+  return whenRead("versions", ({ versions }) =>
+    dataTable(
+      ["When", "Who and why", "Differences", "Version"],
+      versions.map(({ version, at_ms: atMs, author, comment, changes }, at) => [
+        timeText(atMs),
+        [author, comment && quiet(comment)],
+        changes
+          ? tag("pre", changes.map(differenceText).join("\n"))
+          : "The version before it is gone.",
+        at === 0
+          ? `${version}, in force`
+          : actionButton(`Back to ${version}…`, rollbackAction(version)),
+      ]),
+      "There is no database yet.",
+    ));
+}
+
+function callsOf() {
+  if (!tokenMay("administer")) {
+    return quiet("Only administrators see this.");
+  }
+  return whenRead("audit", ({ calls, missing }) => [
+    dataTable(
+      ["When", "Who", "What", "Outcome"],
+      calls.map((one) => [
+        timeText(one.at_ms),
+        [one.caller, quiet(`from ${one.from}, on ${one.member}`)],
+        tag("pre", `${one.call} ${one.request === "{}" ? "" : one.request}`),
+        one.outcome,
+      ]),
+      "No node remembers a change.",
+    ),
+    missingMembers(missing),
+    quiet(
+      "A node remembers the calls since its start. Older ones are in its log.",
+    ),
+  ]);
+}
+
+/** @type {PageView} Changes of primary and of the configuration, and who did what. */
+export const HISTORY_VIEW = {
+  reads: () => ({
+    history: "/v1/failover/history",
+    versions: "/v1/config/history",
+    ...tokenMay("administer") && { audit: "/v1/audit?limit=100" },
+  }),
+  render: () => [
+    panel("Changes of primary", null, changesOf()),
+    panel("Configuration", null, versionsOf()),
+    panel("Who did what", null, callsOf()),
+  ],
+};
+
+/** @type {PageView} The configuration that all members share. */
+export const SETTINGS_VIEW = {
+  reads: () => ({ config: "/v1/config" }),
+  render: () =>
+    panel(
+      "Settings of all nodes",
+      actionButton("Set a parameter…", settingAction()),
+      whenRead("config", ({ version, cluster, parameters, hba, members }) => {
+        const rules = Object.fromEntries(
+          (hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]),
+        );
+        const rows = Object.entries({ ...cluster, ...parameters, ...rules })
+          .map(([name, value]) => {
+            const waiting = members.filter(({ pending_restart }) =>
+              pending_restart.includes(name)
+            )
+              .map(({ id }) => nodeName(id)).join(
+                ", ",
+              );
+            return [
+              tag("code", name),
+              [
+                value === null
+                  ? quiet("Only administrators see it.")
+                  : tag("code", value),
+                waiting &&
+                flag(`It waits for a restart of ${waiting}.`),
+              ],
+              actionButton("Change…", settingAction(name, value ?? "")),
+            ];
+          });
+        return [
+          dataTable(["Name", "Value", "Action"], rows, "Nothing is set."),
+          quiet(
+            `This is version ${version}. `,
+            h("a", { href: "#/history" }, "The history"),
+            " has the earlier ones.",
+          ),
+        ];
+      }),
+    ),
+};
+
+/** @param {BackupsJson} backups */
+function archivePanel({ health, archive, key, jobs }) {
+  if (!health) {
+    return panel(
+      "No backups are set up",
+      null,
+      quiet(
+        "Standbys repeat a DROP TABLE at once. To go back to any second, set this on all data members and restart pgraft:",
+      ),
+      tag("pre", "[backup]\ntarget = s3://BUCKET/PREFIX"),
+      quiet("The target may also be a directory that all members share."),
+    );
+  }
+  /** @param {number | null} [atMs] */
+  const time = (atMs) => atMs ? timeText(atMs) : null;
+  const job = jobs.at(-1);
+  return panel(
+    health.text,
+    [
+      actionButton("Back up…", backupAction()),
+      actionButton(
+        "Restore…",
+        restoreAction(archive?.archived_at_ms ?? nodeNowMs()),
+      ),
+    ],
+    tag("div", health.problems.map((text) => flag(asSentence(text)))),
+    factList([
+      ["Target", archive?.target ?? null],
+      [
+        "Key",
+        key &&
+        `${key.id}, ${
+          key.encrypts ? "encrypts" : "proves but does not encrypt"
+        }, ${key.is_kept ? "a copy is confirmed" : "no copy is confirmed"}`,
+      ],
+      ["Every second since", time(archive?.restorable_from_ms)],
+      [
+        "Archived up to",
+        archive &&
+        `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`,
+      ],
+      [
+        "Gaps",
+        archive &&
+        (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.why}`)
+          .join("; ") || "none"),
+      ],
+      ["Last test restore", time(archive?.tested_at_ms)],
+      [
+        "Last job",
+        job ? `${job.kind}, ${job.state}${job.text && `: ${job.text}`}` : null,
+      ],
+    ]),
+  );
+}
+
+/** @type {PageView} The archive and its base backups. */
+export const BACKUPS_VIEW = {
+  reads: () => ({ backups: "/v1/backups" }),
+  render: () =>
+    whenRead("backups", (all) => [
+      archivePanel(all),
+      all.health && panel(
+        "Base backups",
+        null,
+        dataTable(
+          ["Ended", "Backup", "Type", "Stored", "Made on"],
+          all.backups.toReversed().map((one) => [
+            timeText(one.ended_at_ms),
+            one.name ? `${one.id}, ${one.name}` : one.id,
+            one.parent ? "incremental" : "full",
+            sizeText(one.stored_bytes),
+            nodeName(one.member_id),
+          ]),
+          "There is none yet.",
+        ),
+      ),
+    ]),
+};

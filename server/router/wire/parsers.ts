@@ -1,0 +1,444 @@
+/**
+ * Follows the messages of a relayed session in both directions. Every packet passes through here, so only the few
+ * messages that matter are copied.
+ *
+ * @module
+ */
+import {
+  rawIntegerAt,
+  type RawText,
+  rawTextOf,
+} from "../../../pg/protocol/mod.ts";
+import {
+  HiddenState,
+  mayChangeHiddenState,
+  noteBind,
+  noteUnsplitSql,
+  noteWholeStatement,
+  setsStyle,
+} from "./hidden_state.ts";
+import { cancelKeyOf } from "./startup.ts";
+
+const HEADER_BYTES = 5;
+/** No method that the router can repeat needs more messages. */
+const MAX_LOGIN_MESSAGES = 4;
+
+// The types of a server's messages.
+const AUTHENTICATION = codeOf("R");
+const COMPLETE = codeOf("C");
+const COPY_IN = codeOf("G");
+const ERROR = codeOf("E");
+const KEY_DATA = codeOf("K");
+const NOTICE = codeOf("N");
+const PARAMETER = codeOf("S");
+const READY = codeOf("Z");
+/** The status in ReadyForQuery outside a transaction. */
+const IDLE = codeOf("I");
+/** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
+const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
+/** How much of a message is buffered. The warning of interest names its routine well within this. */
+const MAX_KEPT_BYTES = 4096;
+/** The parameters by which a constant in a statement is read when that is prepared. */
+const CONSTANT_STYLES = [
+  "DateStyle",
+  "IntervalStyle",
+  "TimeZone",
+  "standard_conforming_strings",
+];
+/** A server reports about fifteen. */
+const MAX_PARAMETERS = 100;
+
+// The types of a client's messages.
+const BIND = codeOf("B");
+const COPY_DATA = codeOf("d");
+const COPY_DONE = codeOf("c");
+const COPY_FAIL = codeOf("f");
+const EXECUTE = codeOf("E");
+const FLUSH = codeOf("H");
+const FUNCTION_CALL = codeOf("F");
+const PARSE = codeOf("P");
+const PASSWORD = codeOf("p");
+const QUERY = codeOf("Q");
+const SYNC = codeOf("S");
+/** The functions `set_config` and `setseed`, which a FunctionCall names by these numbers. */
+const STATEFUL_FUNCTIONS = [2078, 1599];
+/** A longer unnamed statement is not kept, and its session can't move until it has been executed. */
+const MAX_UNNAMED_BYTES = 32 * 1024;
+const MAX_RESPONSE_BYTES = 2048;
+/** A longer statement is searched piece by piece, and its strings count as code. */
+const MAX_SPLIT_BYTES = 64 * 1024;
+/** Such pieces overlap by this much. */
+const OVERLAP_CHARS = 512;
+
+export function codeOf(letter: string): number {
+  return letter.charCodeAt(0);
+}
+
+/** Reads the body of ParameterStatus. */
+export function splitParameter(body: RawText): [name: RawText, value: RawText] {
+  const [name = "", value = ""] = body.split("\0", 2);
+  return [name, value];
+}
+
+/** Where a parser is in a stream of messages. */
+export class MessageFraming {
+  /** How many bytes of the next message's type and length have arrived. */
+  headerSize = 0;
+  /** The type of the current message. */
+  type = 0;
+  /** The length field, as far as it has arrived. */
+  length = 0;
+  /** The remaining bytes of the current message's body. */
+  left = 0;
+  /** Whether parsing stopped at an invalid message. */
+  isLost = false;
+
+  get isBetweenMessages(): boolean {
+    return this.headerSize === 0 && this.left === 0 && !this.isLost;
+  }
+
+  /** Reads type and length as far as they are there, and returns the next offset. They are complete if `headerSize` is 0. */
+  readHeader(bytes: Uint8Array, at: number, size: number): number {
+    if (this.headerSize === 0) {
+      this.type = bytes[at++] ?? 0;
+      this.headerSize = 1;
+      this.length = 0;
+    }
+    for (; at < size && this.headerSize < HEADER_BYTES; this.headerSize++) {
+      this.length = this.length << 8 | (bytes[at++] ?? 0);
+    }
+    if (this.headerSize < HEADER_BYTES) return at;
+    this.headerSize = 0;
+    this.left = Math.max(0, this.length - 4);
+    if (this.length < 4) this.isLost = true;
+    return at;
+  }
+
+  /** Skips a client's messages up to the end of a request. Returns the offset after it; null if it goes on. */
+  skipRequest(bytes: Uint8Array): number | null {
+    for (let at = 0; at < bytes.length && !this.isLost;) {
+      if (this.left === 0) at = this.readHeader(bytes, at, bytes.length);
+      const taken = Math.min(this.left, bytes.length - at);
+      at += taken;
+      this.left -= taken;
+      if (
+        this.isBetweenMessages &&
+        [QUERY, FUNCTION_CALL, SYNC].includes(this.type)
+      ) return at;
+    }
+    return null;
+  }
+}
+
+/** Follows a server's messages, from its response to the startup packet on. */
+export class BackendParser {
+  readonly framing = new MessageFraming();
+  /** The pid that the client was given; 0 before BackendKeyData. */
+  pid = 0;
+  /** The cancel key that the client was given, in hexadecimal digits. */
+  key = "";
+  /** The number of ReadyForQuery messages so far. */
+  readyCount = 0;
+  /** Whether the last one said that a transaction is open. */
+  isInTransaction = false;
+  /** Whether the server reads the data of a COPY. */
+  isCopying = false;
+  /** The number of such COPY statements that have succeeded. */
+  copyCount = 0;
+  /** The bodies of the authentication requests; null after the login. */
+  challenges: RawText[] | null = [];
+  /** The body of the error that has ended the login; empty for none. */
+  loginError: RawText = "";
+  /** The values of the parameters that the client was told. */
+  readonly parameters = new Map<RawText, RawText>();
+  /** Set when a parameter changes by which constants are read. The caller clears it. */
+  hasNewStyle = false;
+  /** If not null, it collects the offsets of the errors that are wholly in a buffer. The caller empties it. */
+  errors: number[] | null = null;
+  /** The buffered body of the current message; null if it is skipped. */
+  #kept: Uint8Array | null = null;
+
+  /**
+   * Returns how many of the bytes may be forwarded: all, unless the server warns that a commit's wait for standbys was
+   * cancelled. Nothing after that warning may be forwarded.
+   */
+  parse(bytes: Uint8Array, size: number): number {
+    const { framing } = this;
+    let start = 0;
+    for (let at = 0; at < size && !framing.isLost;) {
+      if (framing.left === 0) {
+        const isNew = framing.headerSize === 0;
+        if (isNew) start = at;
+        at = framing.readHeader(bytes, at, size);
+        if (framing.headerSize > 0) break;
+        const { type, left } = framing;
+        // Copying each of a flood of notices would hold up the thread's other sessions.
+        if (type === NOTICE && left <= size - at) {
+          framing.left = 0;
+          if (isCancelledWaitNotice(bytes, at, at += left)) return start;
+          continue;
+        }
+        if (type === ERROR && isNew && left <= size - at) {
+          this.errors?.push(start);
+        }
+        this.#begin(type, left);
+      }
+      const taken = Math.min(framing.left, size - at);
+      const kept = this.#kept;
+      if (kept !== null && taken > 0) {
+        const offset = Math.min(framing.length - 4 - framing.left, kept.length);
+        kept.set(
+          bytes.subarray(at, at + Math.min(taken, kept.length - offset)),
+          offset,
+        );
+      }
+      if (framing.type === READY && taken > 0) {
+        this.isInTransaction = bytes[at] !== IDLE;
+      }
+      framing.left -= taken;
+      at += taken;
+      if (
+        framing.left === 0 && kept !== null && !this.#end(framing.type, kept)
+      ) return start;
+    }
+    return size;
+  }
+
+  #begin(type: number, size: number): void {
+    if (type === READY) this.readyCount += 1;
+    if (type === COPY_IN) this.isCopying = true;
+    else if (this.isCopying && (type === COMPLETE || type === ERROR)) {
+      this.isCopying = false;
+      if (type === COMPLETE) this.copyCount += 1;
+    }
+    const isKept = type === NOTICE || type === PARAMETER ||
+      (type === KEY_DATA && this.pid === 0) ||
+      (type === ERROR && this.readyCount === 0) ||
+      (type === AUTHENTICATION && this.challenges !== null &&
+        this.challenges.length <= MAX_LOGIN_MESSAGES);
+    this.#kept = isKept ? new Uint8Array(Math.min(size, MAX_KEPT_BYTES)) : null;
+  }
+
+  /** Processes a buffered message. Returns whether the session may continue. */
+  #end(type: number, kept: Uint8Array): boolean {
+    this.#kept = null;
+    if (type === NOTICE) return !isCancelledWaitNotice(kept, 0, kept.length);
+    const body = rawTextOf(kept);
+    if (type === AUTHENTICATION) this.challenges?.push(body);
+    else if (type === ERROR) this.loginError = body;
+    else if (type === PARAMETER) this.#noteParameter(body);
+    else if (body.length >= 4) Object.assign(this, cancelKeyOf(body));
+    return true;
+  }
+
+  #noteParameter(body: RawText): void {
+    const [name, value] = splitParameter(body);
+    const known = this.parameters.get(name);
+    if (known === undefined && this.parameters.size >= MAX_PARAMETERS) return;
+    this.hasNewStyle ||= known !== undefined && known !== value &&
+      CONSTANT_STYLES.includes(name);
+    this.parameters.set(name, value);
+  }
+}
+
+/** Reads only as much as would be buffered, so that the result does not depend on how the bytes arrive. */
+function isCancelledWaitNotice(
+  bytes: Uint8Array,
+  from: number,
+  to: number,
+): boolean {
+  const last = Math.min(to, from + MAX_KEPT_BYTES);
+  let start = from;
+  for (let end = from; end <= last; end++) {
+    if (end < last && bytes[end] !== 0) continue;
+    if (
+      end - start === CANCELLED_WAIT.length && isCancelledWaitAt(bytes, start)
+    ) return true;
+    start = end + 1;
+  }
+  return false;
+}
+
+function isCancelledWaitAt(bytes: Uint8Array, start: number): boolean {
+  return CANCELLED_WAIT.every((byte, at) => bytes[start + at] === byte);
+}
+
+/** Follows a client's messages after its startup packet. */
+export class FrontendParser {
+  readonly framing = new MessageFraming();
+  /** The number of ReadyForQuery messages that the client's messages call for. */
+  requestCount = 1;
+  /** Whether a message of the extended protocol has had no Sync yet. */
+  isUnsynced = false;
+  /** The size of the last Parse without a name; 0 for none. It may exceed the buffer, which then lacks it. */
+  unnamedSize = 0;
+  /** Whether the client has prepared a statement that it may use again. */
+  hasPrepared = false;
+  /** What the statements have said of state that PostgreSQL does not list; null for nothing. */
+  notes: HiddenState | null = null;
+  /** The bodies of the password messages; null after the login. */
+  responses: RawText[] | null = [];
+  /** The Syncs since the last statement. If that is a COPY, the server ignores those before the end of its data. */
+  #lateSyncs = 0;
+  /** That number at the end of the last COPY's data. */
+  #copySyncs = 0;
+  /** The server's `copyCount` that `requestCount` allows for. */
+  #copyCount = 0;
+  #unnamed: Uint8Array | null = null;
+  /** Whether the current message is a Parse without a name. */
+  #isInUnnamed = false;
+  /** How many statements the current request has prepared, besides those that set a style. */
+  #preparedInRequest = 0;
+  #hasStyleInRequest = false;
+  /** The earlier pieces of the current statement, or their end. */
+  #overlap: RawText = "";
+
+  /** The body of the last Parse without a name, which PostgreSQL lists nowhere: empty for none, null if it was too long. */
+  unnamedStatement(): RawText | null {
+    if (this.unnamedSize > MAX_UNNAMED_BYTES) return null;
+    return this.#unnamed ? rawTextOf(this.#unnamed, 0, this.unnamedSize) : "";
+  }
+
+  parse(bytes: Uint8Array, size: number): void {
+    const { framing } = this;
+    for (let at = 0; at < size && !framing.isLost;) {
+      if (framing.left === 0) {
+        at = framing.readHeader(bytes, at, size);
+        if (framing.headerSize > 0) return;
+        this.#count(framing.type);
+      }
+      const end = Math.min(at + framing.left, size);
+      if (end > at) this.#readPiece(bytes, at, end);
+      framing.left -= end - at;
+      at = end;
+    }
+  }
+
+  /** Call it after the server's messages. Only a COPY that has succeeded shows that its Syncs were ignored. */
+  discountCopySyncs({ copyCount }: BackendParser): void {
+    if (this.#copyCount === copyCount) return;
+    this.#copyCount = copyCount;
+    this.requestCount -= this.#copySyncs;
+    this.#copySyncs = 0;
+  }
+
+  /** Whether the client has sent only whole requests, so that the server needs nothing more to answer them all. */
+  hasSentWholeRequests(server: BackendParser): boolean {
+    return this.framing.isBetweenMessages && !this.isUnsynced &&
+      !server.isCopying && server.readyCount > 0;
+  }
+
+  /** Whether the server has answered everything, and no transaction is open. */
+  isIdle(server: BackendParser): boolean {
+    return this.requestCount === server.readyCount && !server.isInTransaction &&
+      this.hasSentWholeRequests(server) && server.framing.isBetweenMessages;
+  }
+
+  #count(type: number): void {
+    switch (type) {
+      case QUERY:
+      case FUNCTION_CALL:
+        this.requestCount += 1;
+        this.#lateSyncs = 0;
+        if (type === QUERY) this.unnamedSize = 0;
+        return;
+      case SYNC:
+        if (
+          this.notes && this.#hasStyleInRequest && this.#preparedInRequest > 0
+        ) this.notes.hasHiddenStyle = true;
+        this.#hasStyleInRequest = this.isUnsynced = false;
+        this.#preparedInRequest = 0;
+        this.requestCount += 1;
+        this.#lateSyncs += 1;
+        return;
+      case COPY_DONE:
+      case COPY_FAIL:
+        this.#copySyncs = this.#lateSyncs;
+        this.isUnsynced ||= this.#lateSyncs > 0;
+        return;
+      case COPY_DATA:
+      case FLUSH:
+      case PASSWORD:
+        return;
+      default:
+        this.isUnsynced = true;
+        if (type !== EXECUTE) return;
+        this.#lateSyncs = 0;
+        if (this.unnamedSize > MAX_UNNAMED_BYTES) this.unnamedSize = 0;
+    }
+  }
+
+  #readPiece(bytes: Uint8Array, from: number, to: number): void {
+    const { framing: { type, length, left }, responses, notes } = this;
+    const offset = length - 4 - left;
+    if (type === PASSWORD && responses !== null) {
+      if (responses.length > MAX_LOGIN_MESSAGES) return;
+      const former = offset === 0 ? "" : responses.pop();
+      responses.push(
+        length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to),
+      );
+    }
+    if (type === PARSE) this.#keepUnnamed(bytes, from, to, offset);
+    if (type === QUERY || type === PARSE) this.#readStatement(bytes, from, to);
+    if (offset > 0) return;
+    if (type === BIND && notes !== null && notes.bound.size > 0) {
+      noteBind(notes, rawTextOf(bytes, from, to));
+    }
+    if (type !== FUNCTION_CALL) return;
+    const called = rawTextOf(bytes, from, Math.min(to, from + 4));
+    if (
+      called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called))
+    ) {
+      (this.notes ??= new HiddenState()).command = "a fast-path call";
+    }
+  }
+
+  #readStatement(bytes: Uint8Array, from: number, to: number): void {
+    const { type, length, left } = this.framing;
+    const isLast = to - from === left;
+    const isShort = length <= MAX_SPLIT_BYTES;
+    const isOnePiece = to - from === length - 4;
+    if (type === PARSE && this.#isInUnnamed) this.notes?.bound.delete("");
+    if (isOnePiece && !mayChangeHiddenState(bytes, from, to)) return;
+    const text = this.#overlap + rawTextOf(bytes, from, to);
+    this.#overlap = isLast ? "" : isShort ? text : text.slice(-OVERLAP_CHARS);
+    if (isShort && !isLast) return;
+    const notes = this.notes ??= new HiddenState();
+    if (!isShort) {
+      noteUnsplitSql(notes, text);
+      this.hasPrepared ||= /\bprepare\b/i.test(text);
+      return;
+    }
+    const [first = "", second = ""] = text.split("\0", 2);
+    const code = type === PARSE
+      ? noteWholeStatement(notes, first, second)
+      : noteWholeStatement(notes, null, first);
+    const isPrepare = /\bprepare\b/.test(code);
+    this.hasPrepared ||= isPrepare;
+    if (type === QUERY) notes.hasHiddenStyle ||= isPrepare && setsStyle(code);
+    else if (setsStyle(code)) {
+      this.#hasStyleInRequest = true;
+      if (!this.#isInUnnamed) this.#preparedInRequest -= 1;
+    } else if (isPrepare) this.#preparedInRequest += 1;
+  }
+
+  #keepUnnamed(
+    bytes: Uint8Array,
+    from: number,
+    to: number,
+    offset: number,
+  ): void {
+    if (offset === 0) this.#isInUnnamed = bytes[from] === 0;
+    if (!this.#isInUnnamed) {
+      if (offset === 0) this.#preparedInRequest += 1;
+      this.hasPrepared = true;
+      return;
+    }
+    const size = this.unnamedSize = this.framing.length - 4;
+    if (size > MAX_UNNAMED_BYTES) return;
+    if (this.#unnamed === null || this.#unnamed.length < size) {
+      this.#unnamed = new Uint8Array(size);
+    }
+    this.#unnamed.set(bytes.subarray(from, to), offset);
+  }
+}
