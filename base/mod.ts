@@ -6,6 +6,7 @@
  * @module
  */
 export * from "./address.ts";
+export * from "./arguments.ts";
 export * from "./bytes.ts";
 export * from "./clock.ts";
 export * from "./errors.ts";

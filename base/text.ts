@@ -86,3 +86,8 @@ export function findNearestWord(
   }
   return best;
 }
+
+/** The end of a message that suggests a word, if there is one. */
+export function didYouMean(meant: string | null): string {
+  return meant === null ? "" : `; did you mean ${meant}`;
+}

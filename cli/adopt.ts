@@ -4,37 +4,39 @@ import {
   type CliCommand,
   defineCommand,
   flagOption,
-  type OptionValues,
   restArguments,
   textType,
   valueOption,
+  type Values,
 } from "./command.ts";
-import { confirmAction, YES_OPTION } from "./ctl/change.ts";
+import { YES_OPTION } from "./ctl/session.ts";
 import { VERSION } from "./help.ts";
 import {
   CommandFailure,
+  confirmAction,
   escapeLine,
-  escapeLines,
   EXIT,
+  formatLines,
   type Io,
+  listenForInterrupt,
+  TERMINAL_SIGNALS,
+  usageFailure,
 } from "./io.ts";
 import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const OPTIONS = {
-  dryRun: flagOption({
-    help: "Check all members and show the plan; change nothing",
-  }),
+  dryRun: flagOption("Check all members and show the plan; change nothing"),
   yes: YES_OPTION,
-  ssh: valueOption(textType("COMMAND"), {
-    help:
-      "The command that reaches the other members, such as 'ssh -l admin'; else ssh",
-  }),
-  patroniService: valueOption(textType("UNIT"), {
-    help:
-      "Patroni's systemd unit; else the running one with patroni in its name",
-  }),
-  undo: flagOption({ help: "Go back to Patroni after an attempt was cut off" }),
-  finish: flagOption({ help: "Complete a last step that was cut off" }),
+  ssh: valueOption(
+    textType("COMMAND"),
+    "The command that reaches the other members, such as 'ssh -l admin'; else ssh",
+  ),
+  patroniService: valueOption(
+    textType("UNIT"),
+    "Patroni's systemd unit; else the running one with patroni in its name",
+  ),
+  undo: flagOption("Go back to Patroni after an attempt was cut off"),
+  finish: flagOption("Complete a last step that was cut off"),
 };
 
 const PROMISE =
@@ -44,7 +46,7 @@ const ADOPTED =
 
 /** Returns what to print at the end. */
 async function adopt(
-  options: OptionValues<typeof OPTIONS>,
+  options: Values<typeof OPTIONS>,
   given: SettingTexts,
   io: Io,
   signal: AbortSignal,
@@ -72,16 +74,15 @@ async function adopt(
     .catch((cause) => {
       throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });
     });
-  await io.out(`${escapeLines(draft.text)}\n`);
+  await io.out(formatLines(draft.text));
   if (options.dryRun) return "The cluster can be adopted. Nothing was changed.";
-  await confirmAction({ io, signal }, {
-    lines: [
+  if (!options.yes) {
+    await confirmAction(io, [
       "Check that these are all members: Patroni lists none that is down.",
       "Patroni will be disabled, and PostgreSQL will restart once on all members at the same time.",
       PROMISE,
-    ],
-    yes: options.yes,
-  });
+    ], signal);
+  }
   const startMs = performance.now();
   await draft.run();
   return `Adopted in ${
@@ -89,7 +90,6 @@ async function adopt(
   } s. ${ADOPTED}`;
 }
 
-/** `pgraft adopt`. */
 export const ADOPT_COMMAND: CliCommand = defineCommand({
   path: "adopt",
   summary: "Take a running Patroni cluster over, with its data in place",
@@ -99,71 +99,57 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
     "It pauses, stops and disables Patroni, and restarts PostgreSQL under pgraft. After a failure or Ctrl-C before " +
     "the last step it goes back to Patroni. docs/from-patroni.md has the details.",
   ],
-  examples: [
-    {
-      line: "pgraft adopt --dry-run",
-      does: "See what stands in the way, and what is not carried over",
-    },
-    { line: "pgraft adopt", does: "Ask, and take the cluster over" },
-  ],
+  examples: {
+    "pgraft adopt --dry-run":
+      "See what stands in the way, and what is not carried over",
+    "pgraft adopt": "Ask, and take the cluster over",
+  },
   options: OPTIONS,
   args: {
     settings: restArguments("SETTING", "Settings for all nodes, as flags"),
   },
-  ownFlags: WRITTEN_FLAGS,
+  settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     if (
       [options.dryRun, options.undo, options.finish].filter(Boolean).length > 1
     ) {
-      throw new CommandFailure(
-        "Give only one of --dry-run, --undo and --finish",
-        EXIT.usage,
-      );
+      throw usageFailure("Give only one of --dry-run, --undo and --finish");
     }
     const given = readWrittenFlags(args.settings);
-    const interrupt = new AbortController();
     // A lost terminal must not leave the cluster between two managers.
-    const release = io.onInterrupt(
-      () => interrupt.abort(new Error("Interrupted")),
-      ["SIGHUP", "SIGTERM"],
+    using signal = listenForInterrupt(
+      io,
+      TERMINAL_SIGNALS,
+      new Error("Interrupted"),
     );
     try {
-      await io.out(`${await adopt(options, given, io, interrupt.signal)}\n`);
-      return EXIT.ok;
+      await io.out(`${await adopt(options, given, io, signal)}\n`);
+      return;
     } catch (error) {
       if (error instanceof CommandFailure) throw error;
       const [first = "", ...more] = messageOf(error).split("\n");
       throw new CommandFailure(
         first,
-        interrupt.signal.aborted ? EXIT.interrupted : EXIT.failure,
+        signal.aborted ? EXIT.interrupted : EXIT.failure,
         more,
       );
-    } finally {
-      release();
     }
   },
 });
 
-/** `pgraft adopt-step`. */
 export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   path: "adopt-step",
   summary: "Do one step on this member; pgraft adopt runs this",
-  examples: [{
-    line: "pgraft adopt-step",
-    does: "Read a step from standard input, and print its result",
-  }],
-  options: {},
-  args: {},
+  examples: {
+    "pgraft adopt-step":
+      "Read a step from standard input, and print its result",
+  },
   run: async (_call, { io }) => {
     if (!io.isRoot || io.inIsTerminal) {
-      throw new CommandFailure(
-        "This is a part of pgraft adopt: run that",
-        EXIT.usage,
-      );
+      throw usageFailure("This is a part of pgraft adopt: run that");
     }
     const { answerStep } = await import("../server/compat/adopt/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
     await io.out(`\n${await answerStep(request, VERSION)}\n`);
-    return EXIT.ok;
   },
 });

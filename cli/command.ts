@@ -1,473 +1,333 @@
 import {
   formatDuration,
+  invariant,
   parsedInRange,
   parseDurationMs,
   parsedValue,
+  present,
   type ValueCompletion,
   type ValueType,
 } from "../base/mod.ts";
-import type { Io } from "./io.ts";
-
-/** An example in the help text. */
-interface CommandExample {
-  /** The command line, starting with `pgraft`. */
-  readonly line: string;
-  /** The description. */
-  readonly does: string;
-}
+import { type Io, usageFailure } from "./io.ts";
 
 /** The context that every command receives. */
 export interface CliContext {
   readonly io: Io;
-  /** The root of the command tree. */
   readonly root: CommandNode;
 }
 
-/** The fields shared by commands and groups. */
-interface CommandInfo {
-  /** The words after `pgraft`; none for the whole program. */
-  readonly path: string;
-  /** Alternative paths. */
-  readonly aliases?: readonly string[];
-  /** One line, without a period. */
-  readonly summary: string;
-  /** The long description: paragraphs, or preformatted lines. */
-  readonly about?: readonly string[];
-  readonly examples: readonly CommandExample[];
-}
+/** A command's exit code. Nothing means success. */
+export type Outcome = Promise<number | void>;
 
-/** A group of subcommands. */
-export interface CommandGroup extends CommandInfo {
-  readonly kind: "group";
-  /** Options of all commands below. */
-  readonly options: OptionTable;
-  /** Omits the group from the help. Used for groups that hold only aliases. */
-  readonly hidden?: boolean;
-}
-
-/** A node of the command tree. */
-export interface CommandNode {
-  readonly row: CliCommand | CommandGroup;
-  readonly parent: CommandNode | null;
-  /** The subcommands by name. */
-  readonly children: ReadonlyMap<string, CommandNode>;
-  /** The aliases at this level. An alias may point anywhere in the tree. */
-  readonly aliases: ReadonlyMap<string, CommandNode>;
-}
-
-/** The parsed options and arguments of a command, untyped. */
-export interface RawCommandInput {
-  readonly options: Readonly<Record<string, unknown>>;
-  readonly args: Readonly<Record<string, unknown>>;
-}
-
-/** Flags that a command parses itself. */
-export interface PassThroughFlags {
+/** Flags that a command passes on to the configuration. */
+export interface SettingFlags {
   /** Their names, for completions. */
   readonly names: readonly string[];
-  /** Their part of the help. */
   readonly help: () => string;
 }
 
-/** A row of the table of commands. */
-export interface CliCommand extends CommandInfo {
-  readonly kind: "command";
-  readonly options: OptionTable;
-  readonly args: ArgumentTable;
-  /** If set, all arguments except the command's `options` are passed on unparsed, as `rest`. */
-  readonly ownFlags?: PassThroughFlags;
-  /** Runs the command with the values parsed according to `options` and `args`. */
-  readonly invoke: (
-    values: RawCommandInput,
+/** The values of a table of options or arguments. */
+export type Values<Table> = {
+  readonly [K in keyof Table]: Table[K] extends
+    { read(...given: never): infer T } ? T : never;
+};
+
+/** A row of the table of commands. Without `run` it is a group, whose options apply to all commands below it. */
+export interface CliCommand<O = OptionTable, A = ArgumentTable> {
+  /** The words after `pgraft`; none for the whole program. */
+  readonly path: string;
+  readonly aliases?: readonly string[];
+  /** One line, without a period. */
+  readonly summary: string;
+  /** Paragraphs, or preformatted lines. */
+  readonly about?: readonly string[];
+  /** Command lines, and what each does. */
+  readonly examples: Readonly<Record<string, string>>;
+  readonly options?: O;
+  readonly args?: A;
+  /** If set, all flags except the command's `options` count as arguments. */
+  readonly settingFlags?: SettingFlags;
+  /** Leaves a group that holds only aliases out of the help. */
+  readonly hidden?: boolean;
+  run?(
+    input: { readonly options: Values<O>; readonly args: Values<A> },
     context: CliContext,
-  ) => Promise<number>;
+  ): Outcome;
 }
 
-/** The typed options and arguments of a command. */
-export interface CommandInput<O extends OptionTable, A extends ArgumentTable> {
-  readonly options: OptionValues<O>;
-  readonly args: ArgumentValues<A>;
-}
-
-/** The typed definition of a command. */
-export interface CommandDefinition<
-  O extends OptionTable,
-  A extends ArgumentTable,
-> extends CommandInfo {
-  readonly options: O;
-  readonly args: A;
-  readonly ownFlags?: PassThroughFlags;
-  /** Returns the exit code. */
-  readonly run: (
-    call: CommandInput<O, A>,
-    context: CliContext,
-  ) => Promise<number>;
-}
-
-/**
- * Defines a command, inferring the types of its values from its options and arguments.
- *
- * @param row The row.
- * @returns The command.
- */
+/** Infers the types of a command's values from its options and arguments. */
 export function defineCommand<O extends OptionTable, A extends ArgumentTable>(
-  row: CommandDefinition<O, A>,
+  row: CliCommand<O, A>,
 ): CliCommand {
-  const { run, ...words } = row;
-  return {
-    ...words,
-    kind: "command",
-    // The casts are safe: the values were parsed with these tables, which the non-generic `CliCommand` cannot express.
-    invoke: ({ options, args }, context) =>
-      run({
-        options: options as OptionValues<O>,
-        args: args as ArgumentValues<A>,
-      }, context),
-  };
+  return row;
 }
 
-/**
- * Defines a group of subcommands.
- *
- * @param row The row.
- * @returns The group.
- */
-export function defineGroup(row: Omit<CommandGroup, "kind">): CommandGroup {
-  return { kind: "group", ...row };
+/** A command or group in the tree of commands. */
+export class CommandNode {
+  readonly children = new Map<string, CommandNode>();
+  /** An alias may point anywhere in the tree. */
+  readonly aliases = new Map<string, CommandNode>();
+  /** Includes the inherited ones. */
+  readonly options: OptionTable;
+  readonly args: readonly ArgumentSpec<unknown>[];
+
+  constructor(
+    readonly row: CliCommand,
+    readonly parent: CommandNode | null = null,
+  ) {
+    this.options = { ...parent?.options, ...row.options };
+    this.args = Object.values(row.args ?? {});
+  }
+
+  /** Adds the rows below this root. Each group must precede its subcommands. */
+  add(rows: readonly CliCommand[]): this {
+    const nodes = rows.map((row) => {
+      const [parent, word] = this.#freePlace(row.path);
+      const node = new CommandNode(row, parent);
+      parent.children.set(word, node);
+      return node;
+    });
+    for (const node of nodes) {
+      for (const alias of node.row.aliases ?? []) {
+        const [parent, word] = this.#freePlace(alias);
+        parent.aliases.set(word, node);
+      }
+    }
+    return this;
+  }
+
+  #freePlace(path: string): [parent: CommandNode, word: string] {
+    const words = path.split(" ");
+    invariant(
+      !this.find(...words),
+      `"${path}" stands once in the table of commands`,
+    );
+    const word = words.pop() ?? "";
+    return [present(this.find(...words), `the group of "${path}"`), word];
+  }
+
+  /** Finds a command or group below this one, by its path or an alias. */
+  find(...[word, ...rest]: readonly string[]): CommandNode | undefined {
+    if (word === undefined) return this;
+    return (this.children.get(word) ?? this.aliases.get(word))?.find(...rest);
+  }
+
+  /** Lists this subtree in pre-order. */
+  list(): CommandNode[] {
+    return [this, ...this.children.values().flatMap((child) => child.list())];
+  }
+
+  /** The options that the group above does not have. */
+  ownOptions(): [string, OptionSpec<unknown>][] {
+    return Object.entries(this.options).filter(([key, spec]) =>
+      this.parent?.options[key] !== spec
+    );
+  }
 }
 
-/** A parsed value or an error message. */
-export type OptionParseResult<T> =
-  | { readonly ok: true; readonly value: T }
-  | { readonly ok: false; readonly message: string };
-
-/** The fields that all options have. */
-interface OptionInfo {
-  /** One line for the help, without a period. */
-  readonly help: string;
+interface OptionNames {
   /** One letter. */
   readonly short?: string;
+  /** The environment variable that applies if the option is not given. */
+  readonly env?: string;
 }
 
-/** An option of a command; its long name is its key in the {@linkcode OptionTable}. */
-export interface OptionSpec<T> extends OptionInfo {
-  /** Whether a value follows. `maybe` consumes the next word only if it is a valid value. */
-  readonly takes: "nothing" | "value" | "maybe";
-  /** The value's placeholder in the help. */
-  readonly placeholder: string | null;
-  readonly offer: ValueCompletion;
-  /** The environment variable used when the option is not given. */
-  readonly env?: string;
+/** An option. Its long name is its key in an {@linkcode OptionTable}. */
+export interface OptionSpec<T> extends OptionNames {
+  /** One line, without a period. */
+  readonly help: string;
+  /** Null for a flag. */
+  readonly type: ValueType<unknown> | null;
+  /** If so, the option takes the next word only if that is a valid value. */
+  readonly isValueOptional?: boolean;
   /** The default, as the help shows it. */
   readonly fallback?: string;
-  /** Parses the option. `given` has one item per occurrence: the value, or null if none followed. */
-  readonly read: (given: readonly (string | null)[]) => OptionParseResult<T>;
+  /** `given` has an item for each occurrence. Throws a usage failure that begins with `name`. */
+  read(given: readonly (string | null)[], name: string): T;
 }
 
 /** Options by their camel-case keys: `ifRevision` is `--if-revision`. */
 export type OptionTable = Readonly<Record<string, OptionSpec<unknown>>>;
 
-/** An argument of a command. */
-export interface ArgumentSpec<T> {
-  /** The argument's placeholder in the help. */
-  readonly placeholder: string;
+/** A positional argument. */
+interface ArgumentSpec<T> {
   readonly help: string;
-  readonly offer: ValueCompletion;
+  readonly type: ValueType<unknown>;
   readonly count: "one" | "optional" | "many";
-  /** Parses the argument's words. `count` determines how many there can be. */
-  readonly read: (given: readonly string[]) => OptionParseResult<T>;
+  /** Removes its words from the front of `words`. */
+  read(words: string[]): T;
 }
 
 /** Positional arguments by key, in order. */
 export type ArgumentTable = Readonly<Record<string, ArgumentSpec<unknown>>>;
 
-/** The values of a table of options. */
-export type OptionValues<O extends OptionTable> = {
-  readonly [K in keyof O]: O[K] extends OptionSpec<infer T> ? T : never;
-};
-
-/** The values of a table of arguments. */
-export type ArgumentValues<A extends ArgumentTable> = {
-  readonly [K in keyof A]: A[K] extends ArgumentSpec<infer T> ? T : never;
-};
-
-function parseOne<T>(
+/** Parses the value of the option or argument `name`, or throws a usage failure. */
+export function parseValue<T>(
   type: ValueType<T>,
-  text: string | null,
-): OptionParseResult<T> {
-  if (text === null) return { ok: false, message: "needs a value" };
+  text: string | null | undefined,
+  name: string,
+): T {
+  if (typeof text !== "string") throw usageFailure(`${name} is missing`);
   const parsed = type.parse(text);
-  return parsed.ok ? parsed : {
-    ok: false,
-    message: `is ${quoteInput(text)}; allowed: ${type.allowed}`,
-  };
+  if (parsed.ok) return parsed.value;
+  throw usageFailure(
+    `${name} is ${quoteInput(text)}; allowed: ${type.allowed}`,
+  );
 }
 
-/**
- * Quotes user input so that it is safe to print on a terminal.
- *
- * @param text The input.
- * @returns The text in double quotes, with control characters escaped.
- */
+/** Quotes user input so that it is safe to print on a terminal. */
 export function quoteInput(text: string): string {
   return JSON.stringify(text);
 }
 
-/**
- * An option that takes no value.
- *
- * @param info The help text and short name.
- * @returns The option, false when it is not given.
- */
-export function flagOption(info: OptionInfo): OptionSpec<boolean> {
-  return {
-    ...info,
-    takes: "nothing",
-    placeholder: null,
-    offer: "nothing",
-    read: (given) => ({ ok: true, value: given.length > 0 }),
-  };
+export function flagOption(
+  help: string,
+  names?: OptionNames,
+): OptionSpec<boolean> {
+  return { ...names, help, type: null, read: (given) => given.length > 0 };
 }
 
-/** The description of an option with a value. */
-interface ValueOptionInfo extends OptionInfo {
-  readonly env?: string;
+function onlyValue(
+  [text = null, ...more]: readonly (string | null)[],
+  name: string,
+): string | null {
+  if (more.length > 0) throw usageFailure(`${name} is given twice`);
+  return text;
 }
 
-/**
- * An option with a value.
- *
- * @param type The value's type.
- * @param info The help text, short name and environment variable.
- * @returns The option, null when it is not given.
- */
+/** An option that is null if it is not given. With `alone`, its value may be left out. */
 export function valueOption<T>(
   type: ValueType<T>,
-  info: ValueOptionInfo,
+  help: string,
+  { alone, ...names }: OptionNames & { readonly alone?: string } = {},
 ): OptionSpec<T | null> {
   return {
-    ...info,
-    takes: "value",
-    placeholder: type.placeholder,
-    offer: type.offer ?? "nothing",
-    read: (given) => {
-      if (given.length > 1) return { ok: false, message: "is given twice" };
-      const [text] = given;
-      return text === undefined
-        ? { ok: true, value: null }
-        : parseOne(type, text);
-    },
+    ...names,
+    help,
+    type,
+    isValueOptional: alone !== undefined,
+    read: (given, name) =>
+      given.length === 0
+        ? null
+        : parseValue(type, onlyValue(given, name) ?? alone, name),
   };
 }
 
-/**
- * An option with a value and a default.
- *
- * @param type The value's type.
- * @param fallback The default.
- * @param info The description. Its `fallback` is the default as the help shows it.
- * @returns The option.
- */
+/** An option with a default, which is written as on the command line. Without one (null), it must be given. */
 export function optionWithDefault<T>(
   type: ValueType<T>,
-  fallback: T,
-  info: ValueOptionInfo & { readonly fallback: string },
+  text: string | null,
+  help: string,
+  names?: OptionNames,
 ): OptionSpec<T> {
-  const plain = valueOption(type, info);
   return {
-    ...info,
-    ...plain,
-    read: (given) => {
-      const read = plain.read(given);
-      return read.ok ? { ok: true, value: read.value ?? fallback } : read;
-    },
+    ...names,
+    help,
+    type,
+    fallback: text === null ? "required" : `default ${text}`,
+    read: (given, name) =>
+      parseValue(type, onlyValue(given, name) ?? text, name),
   };
 }
 
-/**
- * An option that must be given.
- *
- * @param type The value's type.
- * @param info The help text, short name and environment variable.
- * @returns The option.
- */
 export function requiredOption<T>(
   type: ValueType<T>,
-  info: ValueOptionInfo,
+  help: string,
+  names?: OptionNames,
 ): OptionSpec<T> {
-  const plain = valueOption(type, info);
-  return {
-    ...plain,
-    fallback: "required",
-    read: (given) => {
-      const read = plain.read(given);
-      if (!read.ok) return read;
-      return read.value === null
-        ? { ok: false, message: "is missing" }
-        : { ok: true, value: read.value };
-    },
-  };
+  return optionWithDefault(type, null, help, names);
 }
 
-/**
- * An option that can be given many times, or once with commas.
- *
- * @param type The type of one item.
- * @param info The help text, short name and environment variable.
- * @returns The option, empty when it is not given.
- */
+/** An option that can be given many times, or once with commas. */
 export function listOption<T>(
   type: ValueType<T>,
-  info: ValueOptionInfo & { readonly fallback: string },
+  help: string,
+  names: OptionNames & { readonly fallback: string },
 ): OptionSpec<readonly T[]> {
   return {
-    ...valueOption(type, info),
-    read: (given) => {
-      const values: T[] = [];
-      for (const text of given.flatMap((text) => text?.split(",") ?? [null])) {
-        const read = parseOne(type, text === null ? null : text.trim());
-        if (!read.ok) return read;
-        values.push(read.value);
-      }
-      return { ok: true, value: values };
-    },
+    ...names,
+    help,
+    type,
+    read: (given, name) =>
+      given.flatMap((text) => text?.split(",") ?? []).map((text) =>
+        parseValue(type, text.trim(), name)
+      ),
   };
 }
 
-/**
- * An option whose value may be left out.
- *
- * @param type The value's type.
- * @param alone The value when it is left out.
- * @param info The help text and short name.
- * @returns The option, null when it is not given.
- */
-export function optionalValueOption<T>(
-  type: ValueType<T>,
-  alone: T,
-  info: OptionInfo,
-): OptionSpec<T | null> {
-  const plain = valueOption(type, info);
-  return {
-    ...plain,
-    takes: "maybe",
-    read: (given) =>
-      given.length === 1 && given[0] === null
-        ? { ok: true, value: alone }
-        : plain.read(given),
-  };
-}
-
-/**
- * A required argument.
- *
- * @param type The argument's type.
- * @param help One line.
- * @returns The argument.
- */
 export function requiredArgument<T>(
   type: ValueType<T>,
   help: string,
 ): ArgumentSpec<T> {
   return {
-    placeholder: type.placeholder,
+    type,
     help,
-    offer: type.offer ?? "nothing",
     count: "one",
-    read: ([text]) =>
-      text === undefined
-        ? { ok: false, message: "is missing" }
-        : parseOne(type, text),
+    read: (words) => parseValue(type, words.shift(), type.placeholder),
   };
 }
 
-/**
- * An argument that may be left out.
- *
- * @param type The argument's type.
- * @param help One line.
- * @returns The argument, null when it is left out.
- */
 export function optionalArgument<T>(
   type: ValueType<T>,
   help: string,
 ): ArgumentSpec<T | null> {
+  const { read } = requiredArgument(type, help);
   return {
-    placeholder: type.placeholder,
+    type,
     help,
-    offer: type.offer ?? "nothing",
     count: "optional",
-    read: ([text]) =>
-      text === undefined ? { ok: true, value: null } : parseOne(type, text),
+    read: (words) => words.length === 0 ? null : read(words),
   };
 }
 
-/**
- * All remaining arguments.
- *
- * @param placeholder The placeholder in the help.
- * @param help One line.
- * @returns The argument.
- */
+/** All remaining arguments. */
 export function restArguments(
   placeholder: string,
   help: string,
 ): ArgumentSpec<readonly string[]> {
   return {
-    placeholder,
+    type: textType(placeholder),
     help,
-    offer: "nothing",
     count: "many",
-    read: (given) => ({ ok: true, value: given }),
+    read: (words) => words.splice(0),
   };
 }
 
-/**
- * Formats an option's long name.
- *
- * @param key The option's camel-case key.
- * @returns `--if-revision` for `ifRevision`.
- */
+/** Turns the key `ifRevision` into `--if-revision`. */
 export function longOptionName(key: string): string {
-  return `--${
-    key.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-  }`;
+  return `--${key.replaceAll(/[A-Z]/g, "-$&").toLowerCase()}`;
 }
 
-/**
- * Any text.
- *
- * @param placeholder The placeholder in the help.
- * @returns The type.
- */
-export function textType(placeholder: string): ValueType<string> {
+/** A type whose `parse` returns null for a text that is not allowed. */
+export function valueType<T>(
+  placeholder: string,
+  allowed: string,
+  parse: (text: string) => T | null | undefined,
+  offer: ValueCompletion = "nothing",
+): ValueType<T> {
   return {
     placeholder,
-    allowed: "any text",
-    parse: parsedValue,
+    allowed,
+    offer,
+    parse: (text) => parsedValue(parse(text)),
   };
 }
 
-/** The name of a file. */
-export const FILE_TYPE: ValueType<string> = {
-  placeholder: "FILE",
-  allowed: "the name of a file",
-  offer: "files",
-  parse: (text) => parsedValue(text || null),
-};
+export function textType(placeholder: string): ValueType<string> {
+  return valueType(placeholder, "any text", (text) => text);
+}
 
-/**
- * A whole number.
- *
- * @param placeholder The placeholder in the help.
- * @param min The smallest.
- * @param max The largest.
- * @returns The type.
- */
+export const FILE_TYPE: ValueType<string> = valueType(
+  "FILE",
+  "the name of a file",
+  (text) => text || null,
+  "files",
+);
+
 export function wholeNumberType(
   placeholder: string,
   min: number,
-  max: number = Number.MAX_SAFE_INTEGER,
+  max = Number.MAX_SAFE_INTEGER,
 ): ValueType<number> {
   const upTo = max === Number.MAX_SAFE_INTEGER ? " or more" : ` to ${max}`;
   return {
@@ -481,46 +341,30 @@ export function wholeNumberType(
   };
 }
 
-/**
- * A duration, parsed to milliseconds. A number without a unit means seconds.
- *
- * @param placeholder The placeholder in the help.
- * @param minMs The shortest.
- * @param maxMs The longest.
- * @returns The type.
- */
+/** A duration between two bounds, in milliseconds. A number without a unit means seconds. */
 export function secondsType(
   placeholder: string,
-  minMs: number,
-  maxMs: number,
+  min: number,
+  max: number,
 ): ValueType<number> {
-  const [min, max] = [formatDuration(minMs), formatDuration(maxMs)];
   return {
     placeholder,
-    allowed: `seconds, or a duration such as 500ms, ${min} to ${max}`,
+    allowed: `seconds, or a duration such as 500ms, ${formatDuration(min)} to ${
+      formatDuration(max)
+    }`,
     parse: (text) =>
-      parsedInRange(parseDurationMs(text, { unit: "s" }), {
-        min: minMs,
-        max: maxMs,
-      }),
+      parsedInRange(parseDurationMs(text, { unit: "s" }), { min, max }),
   };
 }
 
-/**
- * One of a fixed set of words.
- *
- * @param placeholder The placeholder in the help.
- * @param words The words.
- * @returns The type.
- */
 export function choiceType<const W extends string>(
   placeholder: string,
   words: readonly W[],
 ): ValueType<W> {
-  return {
+  return valueType(
     placeholder,
-    allowed: words.join(", "),
-    offer: words,
-    parse: (text) => parsedValue(words.find((word) => word === text)),
-  };
+    words.join(", "),
+    (text) => words.find((word) => word === text),
+    words,
+  );
 }

@@ -1,41 +1,76 @@
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "./command.ts";
+import { type CliCommand, CommandNode } from "./command.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
-import { CTL_COMMANDS } from "./ctl/commands.ts";
-import { DEMO_COMMAND } from "./demo/demo.ts";
-import { GENERAL_COMMANDS } from "./general.ts";
+import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
+import { BACKUP_COMMANDS } from "./ctl/backup.ts";
+import {
+  DEMOTE_COMMAND,
+  FAILOVER_COMMAND,
+  SWITCHOVER_COMMAND,
+} from "./ctl/change_primary.ts";
+import { CONFIG_COMMANDS } from "./ctl/config.ts";
+import {
+  FAILOVER_SETTING_COMMANDS,
+  HBA_COMMANDS,
+} from "./ctl/config_changes.ts";
+import {
+  DOCTOR_COMMANDS,
+  LOGS_COMMAND,
+  PROCESS_COMMANDS,
+} from "./ctl/doctor.ts";
+import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/events.ts";
+import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/explain.ts";
+import { SIGNAL_COMMANDS, SLOTS_COMMAND } from "./ctl/inspect.ts";
+import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/kv.ts";
+import { LOG_COMMANDS } from "./ctl/log.ts";
+import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
+import {
+  MAINTENANCE_COMMANDS,
+  MEMBER_TASK_COMMANDS,
+} from "./ctl/member_tasks.ts";
+import {
+  JOIN_TOKEN_COMMAND,
+  LEADERSHIP_COMMANDS,
+  MEMBER_LIST_COMMANDS,
+  NODES_COMMANDS,
+  SECRET_COMMANDS,
+} from "./ctl/nodes.ts";
+import {
+  CTL_VERSION_COMMAND,
+  DRILL_COMMAND,
+  RESTART_COMMAND,
+  UPGRADE_CHECK_COMMAND,
+} from "./ctl/restart.ts";
+import { ROUTER_COMMANDS } from "./ctl/router.ts";
+import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
+import { CTL_OPTIONS } from "./ctl/session.ts";
+import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
+import { STATUS_COMMAND } from "./ctl/status.ts";
+import { TOP_COMMAND } from "./ctl/top.ts";
+import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
+import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
 import {
   IMPORT_COMMAND,
   LOCAL_COMMANDS,
   RECOVER_COMMAND,
 } from "./local_commands.ts";
-import { RESTORE_COMMAND } from "./restore.ts";
+import { PREVIEW_COMMANDS, RESTORE_COMMAND } from "./restore.ts";
 import { ROUTER_COMMAND, SERVE_COMMAND } from "./serve.ts";
-import { STAND_COMMAND } from "./stand/command.ts";
 
-/** The table of commands, which parsing, help, completions and tests share. */
-export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
-    path: "",
-    summary: "Keep PostgreSQL highly available: one binary, no other services",
-    examples: [
-      {
-        line: "pgraft demo",
-        does: "See a failover on this machine, with nothing installed",
-      },
-      {
-        line: "pgraft serve --config /etc/pgraft/pgraft.conf",
-        does: "Run a node",
-      },
-      { line: "pgraft ctl status", does: "See the cluster" },
-      {
-        line: "pgraft ctl kv put greeting hello",
-        does: "Store a value in the replicated store",
-      },
-    ],
-    options: {},
-  }),
+const PROGRAM: CliCommand = {
+  path: "",
+  summary: "Keep PostgreSQL highly available: one binary, no other services",
+  examples: {
+    "pgraft demo": "See a failover on this machine, with nothing installed",
+    "pgraft serve --config /etc/pgraft/pgraft.conf": "Run a node",
+    "pgraft ctl status": "See the cluster",
+    "pgraft ctl kv put greeting hello": "Store a value in the replicated store",
+  },
+};
+
+/** The table of commands, in the order of the help. Each group precedes its subcommands. */
+const COMMANDS: readonly CliCommand[] = [
   INIT_COMMAND,
   IMPORT_COMMAND,
   ADOPT_COMMAND,
@@ -46,8 +81,98 @@ export const CLI_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   RESTORE_COMMAND,
   DEMO_COMMAND,
   STAND_COMMAND,
-  ...CTL_COMMANDS,
+  {
+    path: "ctl",
+    summary:
+      "See and change a running cluster, over the HTTP API of any of its nodes",
+    about: [
+      "Data goes to standard output, messages to standard error. While there is no leader, a call " +
+      "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
+      "A command that interrupts service or destroys data asks first, and knows --dry-run. " +
+      "Without a terminal it needs --yes or --force; only nodes remove has a --force of its own.",
+      "If you know patronictl: leave the cluster's name out. Its leader is the primary here.",
+      [
+        "Exit codes:",
+        "  0    Success",
+        "  1    The command failed or was refused",
+        "  2    The command line is wrong, and nothing was tried",
+        "  3    There is no leader or no quorum, and nothing happened",
+        "  4    The command timed out, or its outcome is unknown",
+        "  130  Ctrl-C",
+      ].join("\n"),
+    ],
+    examples: {
+      "pgraft ctl status": "See the cluster",
+      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 nodes list":
+        "Ask the first of two nodes that answers",
+      "pgraft ctl switchover 2": "Make node 2 the primary",
+      "pgraft ctl --token-file ~/.pgraft-token --api 10.0.0.1 kv put greeting hello":
+        "Change something from another machine",
+    },
+    options: CTL_OPTIONS,
+  },
+  STATUS_COMMAND,
+  ...MEMBER_LIST_COMMANDS,
+  SLOTS_COMMAND,
+  ...LOOKUP_COMMANDS,
+  ...NODES_COMMANDS,
+  JOIN_TOKEN_COMMAND,
+  ...SECRET_COMMANDS,
+  EXPLAIN_COMMAND,
+  HISTORY_COMMAND,
+  EVENTS_COMMAND,
+  LOGS_COMMAND,
+  TOP_COMMAND,
+  ...SIGNAL_COMMANDS,
+  ...DOCTOR_COMMANDS,
+  SWITCHOVER_COMMAND,
+  DEMOTE_COMMAND,
+  FAILOVER_COMMAND,
+  DRILL_COMMAND,
+  ...BACKUP_COMMANDS,
+  ...PREVIEW_COMMANDS,
+  CHANGE_COMMAND,
+  ...FAILOVER_SETTING_COMMANDS,
+  ...CONFIG_COMMANDS,
+  ...HBA_COMMANDS,
+  ...USER_COMMANDS,
+  ...SQL_COMMANDS,
+  ...TOKEN_COMMANDS,
+  RESTART_COMMAND,
+  ...SCHEDULE_COMMANDS,
+  ...MEMBER_TASK_COMMANDS,
+  ...MAINTENANCE_COMMANDS,
+  UPGRADE_CHECK_COMMAND,
+  CTL_VERSION_COMMAND,
+  ...ROUTER_COMMANDS,
+  ...KV_COMMANDS,
+  WATCH_KEYS_COMMAND,
+  WATCH_COMMAND,
+  ...LOG_COMMANDS,
+  ...LEADERSHIP_COMMANDS,
+  ...PROCESS_COMMANDS,
+  ...EXTENSION_COMMANDS,
+  aliasGroup("show", "nodes", "nodes list"),
+  aliasGroup("cluster", "status", "status"),
+  aliasGroup("replica", "rebuild 3", "reinit 3"),
+  aliasGroup("set", "replication-mode quorum", "mode quorum"),
   PREPARE_CONTAINER_COMMAND,
   ADOPT_STEP_COMMAND,
   ...GENERAL_COMMANDS,
 ];
+
+function aliasGroup(name: string, example: string, ours: string): CliCommand {
+  return {
+    path: `ctl ${name}`,
+    summary: "ramctrl's names of commands",
+    hidden: true,
+    examples: {
+      [`pgraft ctl ${name} ${example}`]: `The same as pgraft ctl ${ours}`,
+    },
+  };
+}
+
+/** Returns the tree that parsing, help, completions and the reference share. */
+export function buildCommandTree(): CommandNode {
+  return new CommandNode(PROGRAM).add(COMMANDS);
+}

@@ -1,258 +1,187 @@
 import type { ValueCompletion } from "../base/mod.ts";
-import {
-  type CliCommand,
-  type CommandGroup,
-  type CommandNode,
-  longOptionName,
-} from "./command.ts";
-import { listCommands, optionsAt, splitCommandPath } from "./parse.ts";
+import { type CommandNode, longOptionName } from "./command.ts";
+import { compact, quoteShell } from "./io.ts";
 
 /** The shells that have a completion script. */
 export const SHELLS = ["bash", "zsh", "fish"] as const;
 
-type Shell = typeof SHELLS[number];
-
-/** A completion candidate. */
-interface Candidate {
-  readonly word: string;
-  readonly help: string;
+/** The data from which each shell's script is generated. A place is a command path such as `/ctl/kv`. */
+interface CompletionModel {
+  /** The words that may follow each place. */
+  readonly places: readonly {
+    readonly at: string;
+    readonly candidates: readonly Candidate[];
+  }[];
+  /** From a place plus one word to the resulting place. */
+  readonly steps: readonly (readonly [from: string, to: string])[];
+  readonly takers: readonly ValueOption[];
+  /** The names of all takers. */
+  readonly skipped: readonly string[];
 }
 
-/** The candidates after one command path. */
-interface PathCandidates {
-  /** `/ctl/kv`, empty for the whole program. */
-  readonly at: string;
-  readonly candidates: readonly Candidate[];
-}
+type Candidate = readonly [word: string, help: string];
 
 /** An option whose value is the next word. */
 interface ValueOption {
-  /** The path of the command or group that declares it. Another command may use its name for other values. */
+  /** The place that declares it. Another command may use its name for other values. */
   readonly at: string;
   readonly names: readonly string[];
   readonly offer: ValueCompletion;
 }
 
-/** The data from which each shell's script is generated. */
-interface CompletionModel {
-  readonly places: readonly PathCandidates[];
-  /** Transitions from a command path plus one word to the resulting path. */
-  readonly steps: readonly (readonly [from: string, to: string])[];
-  readonly takers: readonly ValueOption[];
+function placeOf({ row }: CommandNode): string {
+  return row.path && `/${row.path.replaceAll(" ", "/")}`;
 }
 
-function commandPathOf(row: CliCommand | CommandGroup): string {
-  return splitCommandPath(row.path).map((word) => `/${word}`).join("");
-}
-
-function optionCandidates(node: CommandNode): Candidate[] {
-  const own = node.row.kind === "command" ? node.row.ownFlags?.names ?? [] : [];
+function candidatesAt(
+  { row, aliases, children, args, options, parent }: CommandNode,
+): Candidate[] {
   return [
-    ...[...optionsAt(node)].map(([key, { help }]) => ({
-      word: longOptionName(key),
-      help,
-    })),
-    ...own.map((word) => ({ word, help: "Setting" })),
-    { word: "--help", help: "Print this help" },
+    // A hidden group has only aliases, so offer those.
+    ...[...row.hidden ? aliases : children].map((
+      [word, { row }],
+    ): Candidate => [word, row.summary]),
+    ...args.flatMap(({ type: { offer = [] }, help }) =>
+      typeof offer === "string"
+        ? []
+        : offer.map((word): Candidate => [word, help])
+    ),
+    ...Object.entries(options).map((
+      [key, { help }],
+    ): Candidate => [longOptionName(key), help]),
+    ...row.settingFlags?.names.map((word): Candidate => [word, "Setting"]) ??
+      [],
+    ["--help", "Print this help"],
+    ...parent ? [] : [["--version", "Print the version"] as const],
   ];
 }
 
-function argumentCandidates({ row }: CommandNode): Candidate[] {
-  if (row.kind === "group") return [];
-  return Object.values(row.args).flatMap(({ offer, help }) =>
-    typeof offer === "string" ? [] : offer.map((word) => ({ word, help }))
+function buildModel(nodes: readonly CommandNode[]): CompletionModel {
+  const takers = nodes.flatMap((node) =>
+    node.ownOptions().flatMap(([key, { type, isValueOptional, short }]) =>
+      !type || isValueOptional ? [] : {
+        at: placeOf(node),
+        names: compact([longOptionName(key), short && `-${short}`]),
+        offer: type.offer ?? "nothing",
+      }
+    )
   );
-}
-
-function candidatesAt(node: CommandNode): PathCandidates {
-  const { row } = node;
-  // A hidden group has only aliases, so offer those.
-  const isHidden = row.kind === "group" && row.hidden === true;
-  const below = isHidden ? node.aliases : node.children;
-  const children = [...below].map(([word, { row }]) => ({
-    word,
-    help: row.summary,
-  }));
-  const version = node.parent === null
-    ? [{ word: "--version", help: "Print the version" }]
-    : [];
   return {
-    at: commandPathOf(row),
-    candidates: [
-      ...children,
-      ...argumentCandidates(node),
-      ...optionCandidates(node),
-      ...version,
-    ],
+    places: nodes.map((node) => ({
+      at: placeOf(node),
+      candidates: candidatesAt(node),
+    })),
+    steps: nodes.flatMap((node) =>
+      [...node.children, ...node.aliases].map(([word, to]) =>
+        [`${placeOf(node)}/${word}`, placeOf(to)] as const
+      )
+    ),
+    takers,
+    skipped: [...new Set(takers.flatMap(({ names }) => names))],
   };
-}
-
-function stepsFrom(node: CommandNode): (readonly [string, string])[] {
-  const from = commandPathOf(node.row);
-  return [...node.children, ...node.aliases].map(([word, { row }]) =>
-    [`${from}/${word}`, commandPathOf(row)] as const
-  );
-}
-
-function valueOptionsOf({ row, parent }: CommandNode): ValueOption[] {
-  const inherited = parent && optionsAt(parent);
-  const own = Object.entries(row.options).filter(([key, spec]) =>
-    inherited?.get(key) !== spec
-  );
-  return own.flatMap(([key, { takes, short, offer }]) =>
-    takes === "value"
-      ? [{
-        at: commandPathOf(row),
-        names: short === undefined
-          ? [longOptionName(key)]
-          : [longOptionName(key), `-${short}`],
-        offer,
-      }]
-      : []
-  );
-}
-
-function buildModel(root: CommandNode): CompletionModel {
-  const nodes = listCommands(root);
-  return {
-    places: nodes.map(candidatesAt),
-    steps: nodes.flatMap(stepsFrom),
-    takers: nodes.flatMap(valueOptionsOf),
-  };
-}
-
-function quoteShell(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
 }
 
 function quoteFish(text: string): string {
   return `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
 }
 
-function namesOf(takers: readonly ValueOption[]): string[] {
-  return [...new Set(takers.flatMap((option) => option.names))];
+function offeredWords(offer: ValueCompletion): string {
+  return typeof offer === "string" ? "" : offer.join(" ");
 }
 
-/** Matches `PATH/ OPTION` in bash and zsh. */
-function valuePattern({ at, names }: ValueOption): string {
-  return names.map((name) => `${at}/*' ${name}'`).join("|");
-}
-
-/** Generates the loop over the words before the cursor, which is the same in bash and zsh. */
-function walk({ steps, takers }: CompletionModel, words: string): string[] {
-  const names = namesOf(takers);
+/** The part that bash and zsh share: it finds the place, and completes the value of an option with `offerValue`. */
+function walkLines(
+  { steps, takers, skipped }: CompletionModel,
+  earlierWords: string,
+  lastWord: string,
+  offerValue: (offer: ValueCompletion) => string,
+): string[] {
   return [
-    `  for word in ${words}; do`,
-    `    if [[ -n $skip ]]; then skip=; continue; fi`,
-    `    case "$word" in ${names.join("|")}) skip=1; continue ;; esac`,
-    `    case "$at/$word" in`,
+    `  for word in ${earlierWords}; do`,
+    "    if [[ -n $skip ]]; then skip=; continue; fi",
+    `    case "$word" in ${skipped.join("|")}) skip=1; continue ;; esac`,
+    '    case "$at/$word" in',
     ...steps.map(([from, to]) =>
       `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`
     ),
-    `    esac`,
-    `  done`,
+    "    esac",
+    "  done",
+    `  case "$at/ ${lastWord}" in`,
+    ...takers.map(({ at, names, offer }) =>
+      `    ${names.map((name) => `${at}/*' ${name}'`).join("|")}) ${
+        offerValue(offer)
+      }; return ;;`
+    ),
+    "  esac",
+    '  case "$at" in',
   ];
 }
 
-function bashValue(option: ValueOption): string {
-  const { offer } = option;
-  const words = offer === "files"
-    ? `compgen -f -- "$cur"`
-    : `compgen -W ${
-      quoteShell(offer === "nothing" ? "" : offer.join(" "))
-    } -- "$cur"`;
-  return `    ${
-    valuePattern(option)
-  }) mapfile -t COMPREPLY < <(${words}); return ;;`;
-}
-
-function bashScript(words: CompletionModel): string[] {
+function bashScript(model: CompletionModel): string[] {
   return [
     "# bash completion for pgraft",
     "_pgraft() {",
-    `  local cur="\${COMP_WORDS[COMP_CWORD]}" at= skip= word candidates=`,
-    ...walk(words, `"\${COMP_WORDS[@]:1:COMP_CWORD-1}"`),
-    `  case "$at/ \${COMP_WORDS[COMP_CWORD-1]}" in`,
-    ...words.takers.map(bashValue),
-    "  esac",
-    `  case "$at" in`,
-    ...words.places.map(({ at, candidates }) =>
+    '  local cur="${COMP_WORDS[COMP_CWORD]}" at= skip= word candidates=',
+    ...walkLines(
+      model,
+      '"${COMP_WORDS[@]:1:COMP_CWORD-1}"',
+      "${COMP_WORDS[COMP_CWORD-1]}",
+      (offer) =>
+        `mapfile -t COMPREPLY < <(compgen ${
+          offer === "files" ? "-f" : `-W ${quoteShell(offeredWords(offer))}`
+        } -- "$cur")`,
+    ),
+    ...model.places.map(({ at, candidates }) =>
       `    ${quoteShell(at)}) candidates=${
-        quoteShell(candidates.map(({ word }) => word).join(" "))
+        quoteShell(candidates.map(([word]) => word).join(" "))
       } ;;`
     ),
     "  esac",
-    `  mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")`,
+    '  mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")',
     "}",
     "complete -o bashdefault -o default -F _pgraft pgraft",
   ];
 }
 
-function zshValue(option: ValueOption): string {
-  const { offer } = option;
-  const words = offer === "files"
-    ? "_files"
-    : `compadd -- ${offer === "nothing" ? "" : offer.join(" ")}`.trimEnd();
-  return `    ${valuePattern(option)}) ${words}; return ;;`;
-}
-
-function zshCandidate({ word, help }: Candidate): string {
-  return `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`;
-}
-
-function zshScript(words: CompletionModel): string[] {
+function zshScript(model: CompletionModel): string[] {
   return [
     "#compdef pgraft",
     "_pgraft() {",
     "  local at= skip= word",
     "  local -a candidates",
-    ...walk(words, `"\${(@)words[2,CURRENT-1]}"`),
-    `  case "$at/ \${words[CURRENT-1]}" in`,
-    ...words.takers.map(zshValue),
-    "  esac",
-    `  case "$at" in`,
-    ...words.places.flatMap(({ at, candidates }) => [
+    ...walkLines(
+      model,
+      '"${(@)words[2,CURRENT-1]}"',
+      "${words[CURRENT-1]}",
+      (offer) =>
+        offer === "files"
+          ? "_files"
+          : `compadd -- ${offeredWords(offer)}`.trimEnd(),
+    ),
+    ...model.places.flatMap(({ at, candidates }) => [
       `    ${quoteShell(at)}) candidates=(`,
-      ...candidates.map(zshCandidate),
+      ...candidates.map(([word, help]) =>
+        `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`
+      ),
       "      ) ;;",
     ]),
     "  esac",
     "  _describe -t commands pgraft candidates || _files",
     "}",
-    `if [[ "$funcstack[1]" == _pgraft ]]; then _pgraft "$@"; else compdef _pgraft pgraft; fi`,
+    'if [[ "$funcstack[1]" == _pgraft ]]; then _pgraft "$@"; else compdef _pgraft pgraft; fi',
   ];
 }
 
-function fishStep([from, to]: readonly [string, string]): string {
-  return `            case ${quoteFish(from)}; set at ${quoteFish(to)}`;
+function fishWord(word: string): string {
+  if (word.startsWith("--")) return `-l ${word.slice(2)}`;
+  return word.startsWith("-") ? `-s ${word.slice(1)}` : `-a ${quoteFish(word)}`;
 }
 
-function fishCandidates({ at, candidates }: PathCandidates): string[] {
-  return candidates.map(({ word, help }) => {
-    const what = word.startsWith("--")
-      ? `-l ${word.slice(2)}`
-      : `-a ${quoteFish(word)}`;
-    return `complete -c pgraft -n ${
-      quoteFish(`test (__pgraft_at)x = ${at}x`)
-    } ${what} -d ${quoteFish(help)}`;
-  });
-}
-
-function fishValue({ at, names, offer }: ValueOption): string {
-  const options = names.map((name) =>
-    name.startsWith("--") ? `-l ${name.slice(2)}` : `-s ${name.slice(1)}`
-  ).join(" ");
-  const words = typeof offer === "string"
-    ? ""
-    : ` -a ${quoteFish(offer.join(" "))}`;
-  const isThere = quoteFish(`string match -q "${at}/*" (__pgraft_at)/`);
-  return `complete -c pgraft -n ${isThere} ${options} -r ${
-    offer === "files" ? "-F" : `-f${words}`
-  }`;
-}
-
-function fishScript(words: CompletionModel): string[] {
-  const names = namesOf(words.takers);
+function fishScript(
+  { steps, takers, places, skipped }: CompletionModel,
+): string[] {
+  const complete = (condition: string): string =>
+    `complete -c pgraft -n ${quoteFish(condition)}`;
   return [
     "# fish completion for pgraft",
     "function __pgraft_at",
@@ -264,31 +193,42 @@ function fishScript(words: CompletionModel): string[] {
     "            set -l skip",
     "            continue",
     "        end",
-    `        if contains -- $word ${names.join(" ")}`,
+    `        if contains -- $word ${skipped.join(" ")}`,
     "            set skip 1",
     "            continue",
     "        end",
-    `        switch "$at/$word"`,
-    ...words.steps.map(fishStep),
+    '        switch "$at/$word"',
+    ...steps.map(([from, to]) =>
+      `            case ${quoteFish(from)}; set at ${quoteFish(to)}`
+    ),
     "        end",
     "    end",
     "    echo $at",
     "end",
     "complete -c pgraft -f",
-    ...words.takers.map(fishValue),
-    ...words.places.flatMap(fishCandidates),
+    ...takers.map(({ at, names, offer }) => {
+      const words = offeredWords(offer);
+      const values = offer === "files"
+        ? "-F"
+        : `-f${words && ` -a ${quoteFish(words)}`}`;
+      return `${complete(`string match -q "${at}/*" (__pgraft_at)/`)} ${
+        names.map(fishWord).join(" ")
+      } -r ${values}`;
+    }),
+    ...places.flatMap(({ at, candidates }) =>
+      candidates.map(([word, help]) =>
+        `${complete(`test (__pgraft_at)x = ${at}x`)} ${fishWord(word)} -d ${
+          quoteFish(help)
+        }`
+      )
+    ),
   ];
 }
 
-/**
- * Generates the completion script for a shell.
- *
- * @param shell The shell.
- * @param root The command tree.
- * @returns The script, with a line feed at its end.
- */
-export function completionScript(shell: Shell, root: CommandNode): string {
-  const words = buildModel(root);
+export function completionScript(
+  shell: typeof SHELLS[number],
+  root: CommandNode,
+): string {
   const scripts = { bash: bashScript, zsh: zshScript, fish: fishScript };
-  return `${scripts[shell](words).join("\n")}\n`;
+  return `${scripts[shell](buildModel(root.list())).join("\n")}\n`;
 }

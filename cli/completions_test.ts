@@ -1,21 +1,21 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
 import { longOptionName } from "./command.ts";
-import { CLI_COMMANDS } from "./commands.ts";
+import { buildCommandTree } from "./commands.ts";
 import { completionScript, SHELLS } from "./completions.ts";
-import { buildCommandTree, listCommands, splitCommandPath } from "./parse.ts";
 
-const ROOT = buildCommandTree(CLI_COMMANDS);
+const ROOT = buildCommandTree();
 
 for (const shell of SHELLS) {
   Deno.test(`the ${shell} script knows every command, other name and option`, () => {
     const script = completionScript(shell, ROOT);
-    for (const { row } of listCommands(ROOT)) {
+    for (const { row } of ROOT.list()) {
       for (const path of [row.path, ...row.aliases ?? []]) {
-        const place = splitCommandPath(path).map((word) => `/${word}`).join("");
+        const place = path.split(" ").filter(Boolean).map((word) => `/${word}`)
+          .join("");
         assertStringIncludes(script, `'${place}'`);
       }
-      for (const key of Object.keys(row.options)) {
+      for (const key of Object.keys(row.options ?? {})) {
         const name = longOptionName(key);
         assertStringIncludes(script, shell === "fish" ? name.slice(2) : name);
       }

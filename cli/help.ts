@@ -1,44 +1,42 @@
+import { didYouMean, findNearestWord } from "../base/mod.ts";
 import manifest from "../deno.json" with { type: "json" };
 import {
+  choiceType,
   type CliCommand,
-  type CommandGroup,
+  type CliContext,
   type CommandNode,
+  defineCommand,
   longOptionName,
   type OptionSpec,
+  type Outcome,
+  quoteInput,
+  requiredArgument,
+  restArguments,
 } from "./command.ts";
-import { createPaint, wrapText } from "./io.ts";
-import { optionsAt } from "./parse.ts";
+import { completionScript, SHELLS } from "./completions.ts";
+import { compact, createPaint, EXIT, type Paint, wrapText } from "./io.ts";
 
 /** The maximum line length of help text. */
 export const HELP_WIDTH = 100;
-const INDENT = "  ";
 /** The column at which descriptions start. */
-const WORDS_WIDTH = 30;
-const HELP_PAIR: Pair = ["-h, --help", "Print this help"];
-const VERSION_PAIR: Pair = ["-V, --version", "Print the version"];
-/** The version of pgraft. */
+const TERM_WIDTH = 30;
+
 export const VERSION: string = manifest.version;
 
-type Paint = ReturnType<typeof createPaint>;
-/** A term and its description. */
-type Pair = readonly [words: string, help: string];
-
-function fullName(row: CliCommand | CommandGroup): string {
-  return row.path === "" ? "pgraft" : `pgraft ${row.path}`;
+function fullName({ path }: CliCommand): string {
+  return `pgraft ${path}`.trim();
 }
 
 function wrapLines(text: string): string[] {
   return text.split("\n").flatMap((line) => wrapText(line, HELP_WIDTH));
 }
 
-function pairLines([words, help]: Pair): string[] {
-  const left = INDENT + words;
-  const column = " ".repeat(WORDS_WIDTH);
-  const explained = wrapText(column + help, HELP_WIDTH);
-  const [first = "", ...others] = explained;
-  return left.length + 2 > WORDS_WIDTH
-    ? [left, ...explained]
-    : [left.padEnd(WORDS_WIDTH) + first.trimStart(), ...others];
+function termLines(term: string, help: string): string[] {
+  const left = `  ${term}`;
+  const [first = "", ...others] = wrapLines(" ".repeat(TERM_WIDTH) + help);
+  return left.length + 2 > TERM_WIDTH
+    ? [left, first, ...others]
+    : [left.padEnd(TERM_WIDTH) + first.trimStart(), ...others];
 }
 
 function section(
@@ -49,162 +47,169 @@ function section(
   return lines.length === 0 ? [] : [paint("bold", `${title}:`), ...lines, ""];
 }
 
-function optionPair(key: string, spec: OptionSpec<unknown>): Pair {
-  const short = spec.short === undefined ? "    " : `-${spec.short}, `;
-  const { takes, placeholder } = spec;
-  const shown = takes === "maybe" ? `[${placeholder}]` : placeholder;
-  const notes = [
-    spec.fallback,
-    spec.env === undefined ? undefined : `env ${spec.env}`,
-  ].filter((note) => note !== undefined);
-  const words = short + longOptionName(key) +
-    (shown === null ? "" : ` ${shown}`);
-  return [
-    words,
-    spec.help + (notes.length === 0 ? "" : ` (${notes.join("; ")})`),
-  ];
+function optionLines(
+  [key, { short, type, isValueOptional, help, fallback, env }]: [
+    string,
+    OptionSpec<unknown>,
+  ],
+): string[] {
+  const value = type &&
+    (isValueOptional ? ` [${type.placeholder}]` : ` ${type.placeholder}`);
+  const notes = compact([fallback, env && `env ${env}`]).join("; ");
+  return termLines(
+    (short ? `-${short}, ` : "    ") + longOptionName(key) + (value ?? ""),
+    help + (notes && ` (${notes})`),
+  );
 }
 
-/** Lists a command's own options separately from those inherited from its groups. */
-function optionSections(node: CommandNode, paint: Paint): string[] {
-  const all = optionsAt(node);
-  const above = node.parent === null ? new Map() : optionsAt(node.parent);
-  const own = Object.entries(node.row.options)
-    .filter(([key, spec]) => above.get(key) !== spec)
-    .map(([key, spec]) => optionPair(key, spec));
-  const common = [...above]
-    .filter(([key, spec]) => all.get(key) === spec)
-    .map(([key, spec]) => optionPair(key, spec));
-  return [
-    ...section(
-      "Options",
-      [...own, HELP_PAIR, ...versionPair(node)].flatMap(pairLines),
-      paint,
-    ),
-    ...section("Common options", common.flatMap(pairLines), paint),
-  ];
-}
-
-function versionPair(node: CommandNode): Pair[] {
-  return node.parent === null ? [VERSION_PAIR] : [];
-}
-
-function argumentWords(row: CliCommand): string {
-  return Object.values(row.args).map(({ placeholder, count }) => {
-    if (count === "one") return ` ${placeholder}`;
-    return count === "many" ? ` [${placeholder}...]` : ` [${placeholder}]`;
-  }).join("");
-}
-
-function usage(row: CliCommand | CommandGroup): string {
-  const name = fullName(row);
-  if (row.kind === "group") return `${name} COMMAND [options]`;
-  return `${name} [options]${argumentWords(row)}`;
-}
-
-function commandPairs(node: CommandNode): Pair[] {
-  return [...node.children].flatMap(([word, child]) => {
-    const { row } = child;
-    const isHidden = row.kind === "group" && row.hidden === true;
-    return isHidden ? [] : [[word, row.summary] as const];
-  });
+function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
+  const words = args.map(({ type: { placeholder }, count }) =>
+    count === "one"
+      ? ` ${placeholder}`
+      : ` [${placeholder}${count === "many" ? "..." : ""}]`
+  );
+  return section("Usage", [
+    `  ${fullName(row)} ${row.run ? "" : "COMMAND "}[options]${words.join("")}`,
+  ], paint);
 }
 
 /** Lists the aliases of a hidden group, or else the subcommands. */
-function commandLines(node: CommandNode): string[] {
-  const pairs = commandPairs(node);
-  const others = [...node.aliases].map(([word, { row }]): Pair => [
-    word,
-    `The same as ${fullName(row)}`,
-  ]);
-  const isHidden = node.row.kind === "group" && node.row.hidden === true;
-  return (isHidden ? others : pairs).flatMap(pairLines);
+function commandSection(
+  { row, aliases, children }: CommandNode,
+  paint: Paint,
+): string[] {
+  const lines = row.hidden
+    ? [...aliases].flatMap(([word, { row }]) =>
+      termLines(word, `The same as ${fullName(row)}`)
+    )
+    : [...children].flatMap(([word, { row }]) =>
+      row.hidden ? [] : termLines(word, row.summary)
+    );
+  return section("Commands", lines, paint);
 }
 
-function exampleLines({ row }: CommandNode): string[] {
-  return row.examples.flatMap(({ line, does }) => [
-    ...wrapText(`${INDENT}${does}`, HELP_WIDTH),
-    `${INDENT}${INDENT}$ ${line}`,
-  ]);
-}
-
-function aliasLine({ row }: CommandNode): string[] {
-  if (row.aliases === undefined || row.aliases.length === 0) return [];
-  const names = row.aliases.map((alias) => `pgraft ${alias}`).join(", ");
-  return [...wrapText(`Other names: ${names}`, HELP_WIDTH), ""];
-}
-
-function ownHelp({ row }: CommandNode): string[] {
-  if (row.kind === "group" || row.ownFlags === undefined) return [];
-  return wrapLines(row.ownFlags.help());
-}
-
-/**
- * Formats the help of a command or group, examples first.
- *
- * @param node The command or group.
- * @param color Whether to colour it.
- * @returns The text, with a line feed at its end.
- */
+/** Formats the help of a command or group, examples first. */
 export function fullHelp(node: CommandNode, color: boolean): string {
-  const { row } = node;
+  const { row, parent } = node;
   const paint = createPaint(color);
-  const args = row.kind === "command" ? Object.values(row.args) : [];
+  const examples = Object.entries(row.examples).flatMap((
+    [line, does],
+  ) => [...wrapLines(`  ${does}`), `    $ ${line}`]);
+  const otherNames = row.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
+  const inherited = Object.entries(parent?.options ?? {}).filter((
+    [key, spec],
+  ) => node.options[key] === spec);
   const lines = [
-    ...wrapText(row.summary, HELP_WIDTH),
+    ...wrapLines(row.summary),
     "",
-    ...section("Examples", exampleLines(node), paint),
-    ...section("Usage", [INDENT + usage(row)], paint),
-    ...(row.about ?? []).flatMap((text) => [...wrapLines(text), ""]),
-    ...aliasLine(node),
-    ...section("Commands", commandLines(node), paint),
+    ...section("Examples", examples, paint),
+    ...usageSection(node, paint),
+    ...[...row.about ?? [], ...otherNames ? [`Other names: ${otherNames}`] : []]
+      .flatMap((text) => wrapLines(`${text}\n`)),
+    ...commandSection(node, paint),
     ...section(
       "Arguments",
-      args.flatMap(({ placeholder, help }) => pairLines([placeholder, help])),
+      node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)),
       paint,
     ),
-    ...optionSections(node, paint),
-    ...ownHelp(node),
+    ...section("Options", [
+      ...node.ownOptions().flatMap(optionLines),
+      ...termLines("-h, --help", "Print this help"),
+      ...parent ? [] : termLines("-V, --version", "Print the version"),
+    ], paint),
+    ...section("Common options", inherited.flatMap(optionLines), paint),
+    ...wrapLines(row.settingFlags?.help() ?? ""),
   ];
   return `${lines.join("\n").trimEnd()}\n`;
 }
 
-/**
- * Formats the short help that a group prints when no subcommand is given.
- *
- * @param node The group.
- * @param color Whether to colour it.
- * @returns The text, with a line feed at its end.
- */
+/** Formats the help that a group prints if no subcommand is given. */
 export function shortHelp(node: CommandNode, color: boolean): string {
   const paint = createPaint(color);
-  const lines = [
-    ...wrapText(node.row.summary, HELP_WIDTH),
+  return [
+    ...wrapLines(node.row.summary),
     "",
-    ...section("Usage", [INDENT + usage(node.row)], paint),
-    ...section("Commands", commandLines(node), paint),
-    `More: ${fullName(node.row)} --help`,
-  ];
-  return `${lines.join("\n")}\n`;
+    ...usageSection(node, paint),
+    ...commandSection(node, paint),
+    `More: ${fullName(node.row)} --help\n`,
+  ].join("\n");
 }
 
-/**
- * Formats a usage error.
- *
- * @param node The command or group that was named.
- * @param message What is wrong.
- * @returns The text, with a line feed at its end.
- */
 export function usageError(node: CommandNode, message: string): string {
   return `pgraft: ${message}\n  Help: ${fullName(node.row)} --help\n`;
 }
 
-/**
- * Formats the versions of pgraft and Deno, and the platform.
- *
- * @returns The text, with a line feed at its end.
- */
 export function versionText(): string {
   const { os, arch } = Deno.build;
   return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
 }
+
+async function printHelp(
+  words: readonly string[],
+  { io, root }: CliContext,
+): Outcome {
+  const node = root.find(...words) ?? root.find("ctl", ...words);
+  if (node) return await io.out(fullHelp(node, io.color));
+  const path = words.join(" ");
+  const meant = findNearestWord(path, root.list().map(({ row }) => row.path));
+  await io.err(
+    usageError(
+      root,
+      `There is no command ${quoteInput(path)}${didYouMean(meant)}`,
+    ),
+  );
+  return EXIT.usage;
+}
+
+/** Commands about the program itself. */
+export const GENERAL_COMMANDS: readonly CliCommand[] = [
+  defineCommand({
+    path: "completions",
+    summary:
+      "Print a script that teaches a shell to complete pgraft's commands",
+    examples: {
+      "source <(pgraft completions bash)":
+        "Complete in this bash; put the line into ~/.bashrc to keep it",
+      "pgraft completions zsh > ~/.zfunc/_pgraft":
+        "Complete in zsh, when ~/.zfunc is in fpath before compinit",
+      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish":
+        "Complete in fish",
+    },
+    args: {
+      shell: requiredArgument(
+        choiceType("SHELL", SHELLS),
+        "The shell: bash, zsh or fish",
+      ),
+    },
+    run: async ({ args }, { io, root }) => {
+      await io.out(completionScript(args.shell, root));
+    },
+  }),
+  defineCommand({
+    path: "help",
+
+    summary: "Print the help of a command",
+    examples: {
+      "pgraft help ctl kv put": "The same as pgraft ctl kv put --help",
+    },
+    args: { words: restArguments("COMMAND", "The words of the command") },
+    run: ({ args }, context) => printHelp(args.words, context),
+  }),
+  defineCommand({
+    path: "ctl help",
+    summary: "Print the help of a command",
+    examples: {
+      "pgraft ctl help restart": "The same as pgraft ctl restart --help",
+    },
+    args: { words: restArguments("COMMAND", "The words after ctl") },
+    run: ({ args }, context) => printHelp(["ctl", ...args.words], context),
+  }),
+  defineCommand({
+    path: "version",
+    summary: "Print the version",
+    examples: { "pgraft version": "The same as pgraft --version" },
+    run: async (_call, { io }) => {
+      await io.out(versionText());
+    },
+  }),
+];

@@ -1,18 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
 import { longOptionName } from "./command.ts";
-import { CLI_COMMANDS } from "./commands.ts";
+import { buildCommandTree } from "./commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
-import {
-  buildCommandTree,
-  findCommand,
-  listCommands,
-  splitCommandPath,
-} from "./parse.ts";
 
-const ROOT = buildCommandTree(CLI_COMMANDS);
+const ROOT = buildCommandTree();
 
-for (const node of listCommands(ROOT)) {
+for (const node of ROOT.list()) {
   const name = `pgraft ${node.row.path}`.trim();
 
   Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
@@ -31,20 +25,19 @@ for (const node of listCommands(ROOT)) {
 
   Deno.test(`${name} --help names all of its options and arguments`, () => {
     const text = fullHelp(node, false);
-    for (const key of Object.keys(node.row.options)) {
+    for (const key of Object.keys(node.options)) {
       assertStringIncludes(text, longOptionName(key));
     }
-    if (node.row.kind === "group") return;
-    for (const { placeholder } of Object.values(node.row.args)) {
+    for (const { type: { placeholder } } of node.args) {
       assertStringIncludes(text, placeholder);
     }
   });
 }
 
 Deno.test("--help goes to standard output and ends well at every level", async () => {
-  for (const { row } of listCommands(ROOT)) {
+  for (const { row } of ROOT.list()) {
     const { code, out, err } = await runMain([
-      ...splitCommandPath(row.path),
+      ...row.path.split(" ").filter(Boolean),
       "--help",
     ]);
 
@@ -82,8 +75,8 @@ Deno.test("a group without a command prints short help", async () => {
 });
 
 Deno.test("a group of other names lists what they stand for", () => {
-  const node = findCommand(ROOT, ["ctl", "show"]);
-  const text = node === null ? "" : shortHelp(node, false);
+  const node = ROOT.find("ctl", "show");
+  const text = node === undefined ? "" : shortHelp(node, false);
 
   assertStringIncludes(text, "The same as pgraft ctl nodes list");
 });

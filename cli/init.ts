@@ -4,70 +4,72 @@ import {
   ipBytes,
   isLoopback,
   isUnspecified,
-  parsedValue,
   parseHost,
   type ValueType,
 } from "../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import type { InitializedNode } from "../server/members/init.ts";
-import { DEFAULT_CONFIG_FILE } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
 import { CLUSTER_SETTINGS } from "../server/platform/config/settings.ts";
+import { DEFAULT_CONFIG_FILE } from "../server/platform/config/sources.ts";
 import { HOSTS_TYPE } from "../server/platform/config/value_types.ts";
 import {
   type CliCommand,
   defineCommand,
   FILE_TYPE,
   flagOption,
-  type OptionValues,
   restArguments,
   textType,
   valueOption,
+  type Values,
+  valueType,
 } from "./command.ts";
-import { CommandFailure, escapeLine, EXIT, type Io } from "./io.ts";
+import { escapeLine, type Io, quoteShell, usageFailure } from "./io.ts";
 import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const MAX_ANSWERS = 5;
 
 /** The address of one machine. */
-const MACHINE_TYPE: ValueType<string> = {
-  placeholder: "HOST",
-  allowed: "an IP address or a host name that others can reach, without a port",
-  parse: (text) => {
+const MACHINE_TYPE = valueType(
+  "HOST",
+  "an IP address or a host name that others can reach, without a port",
+  (text) => {
     const host = parseHost(text);
-    return parsedValue(host === null || isUnspecified(host) ? null : host);
+    return host === null || isUnspecified(host) ? null : host;
   },
-};
+);
 
 /** The networks that may log in. */
-const NETWORKS_TYPE: ValueType<string> = {
-  placeholder: "NETWORKS",
-  allowed: "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
-  parse: (text) =>
-    parsedValue(splitNetworks(text).every(isNetwork) ? text : null),
-};
+const NETWORKS_TYPE = valueType(
+  "NETWORKS",
+  "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
+  (text) => splitNetworks(text).every(isNetwork) ? text : null,
+);
 
 const OPTIONS = {
-  join: valueOption(textType("TOKEN"), {
-    help: "Join the cluster that made this token",
-    env: "PGRAFT_JOIN_TOKEN",
-  }),
-  address: valueOption(MACHINE_TYPE, {
-    help: "Where other nodes and clients reach this machine",
-  }),
-  dir: valueOption({ ...FILE_TYPE, placeholder: "DIRECTORY" }, {
-    help: "Keep everything there, not in /etc/pgraft and /var/lib/pgraft",
-  }),
-  allow: valueOption(NETWORKS_TYPE, {
-    help:
-      "The networks of clients and nodes, which may log in with TLS and a password; else all",
-  }),
-  domain: valueOption({ ...HOSTS_TYPE, placeholder: "DOMAINS" }, {
-    help:
-      "The domains of the nodes' names; the certificate authority signs for no others",
-  }),
-  yes: flagOption({ help: "Take the defaults without a question" }),
+  join: valueOption(
+    textType("TOKEN"),
+    "Join the cluster that made this token",
+    { env: "PGRAFT_JOIN_TOKEN" },
+  ),
+  address: valueOption(
+    MACHINE_TYPE,
+    "Where other nodes and clients reach this machine",
+  ),
+  dir: valueOption(
+    { ...FILE_TYPE, placeholder: "DIRECTORY" },
+    "Keep everything there, not in /etc/pgraft and /var/lib/pgraft",
+  ),
+  allow: valueOption(
+    NETWORKS_TYPE,
+    "The networks of clients and nodes, which may log in with TLS and a password; else all",
+  ),
+  domain: valueOption(
+    { ...HOSTS_TYPE, placeholder: "DOMAINS" },
+    "The domains of the nodes' names; the certificate authority signs for no others",
+  ),
+  yes: flagOption("Take the defaults without a question"),
 };
 
 async function askForCluster(
@@ -98,7 +100,7 @@ async function askForCluster(
 }
 
 async function init(
-  options: OptionValues<typeof OPTIONS>,
+  options: Values<typeof OPTIONS>,
   given: SettingTexts,
   io: Io,
 ): Promise<InitializedNode> {
@@ -130,9 +132,8 @@ async function init(
     );
   }
   if (options.allow !== null || options.domain !== null) {
-    throw new CommandFailure(
+    throw usageFailure(
       "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
-      EXIT.usage,
     );
   }
   return await initJoiningNode(
@@ -142,7 +143,6 @@ async function init(
   );
 }
 
-/** `pgraft init`. */
 export const INIT_COMMAND: CliCommand = defineCommand({
   path: "init",
   aliases: ["ctl bootstrap init", "ctl cluster create"],
@@ -151,30 +151,25 @@ export const INIT_COMMAND: CliCommand = defineCommand({
     "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +
     "On a terminal it asks for what the flags leave open. It overwrites nothing and starts nothing.",
   ],
-  examples: [
-    { line: "pgraft init", does: "Ask, and write /etc/pgraft; run it as root" },
-    { line: "pgraft init --join TOKEN", does: "Set up a further node" },
-    {
-      line: "pgraft init --dir node1 --address 127.0.0.1 --yes",
-      does: "Set up a node in a directory, without root",
-    },
-  ],
+  examples: {
+    "pgraft init": "Ask, and write /etc/pgraft; run it as root",
+    "pgraft init --join TOKEN": "Set up a further node",
+    "pgraft init --dir node1 --address 127.0.0.1 --yes":
+      "Set up a node in a directory, without root",
+  },
   options: OPTIONS,
   args: {
     settings: restArguments("SETTING", "Settings for the file, as flags"),
   },
-  ownFlags: WRITTEN_FLAGS,
+  settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     const node = await init(options, readWrittenFlags(args.settings), io);
     await io.out(formatNextSteps(node, io));
-    return EXIT.ok;
   },
 });
 
 function shellWord(text: string): string {
-  return /^[\w@:./-]+$/.test(text)
-    ? text
-    : `'${text.replaceAll("'", "'\\''")}'`;
+  return /^[\w@:./-]+$/.test(text) ? text : quoteShell(text);
 }
 
 function loginLines(
@@ -264,7 +259,7 @@ function askOnTerminal(io: Io): AskOperator {
       if (type.parse(answer).ok) return answer;
       await io.err(`Allowed: ${type.allowed}\n`);
     }
-    throw new CommandFailure("Nothing was written", EXIT.usage);
+    throw usageFailure("Nothing was written");
   };
 }
 
@@ -279,8 +274,7 @@ async function askForAddress(ask: AskOperator): Promise<string> {
     await ask(`Address of this machine${choices}`, MACHINE_TYPE, fallback),
   );
   if (host !== null) return host;
-  throw new CommandFailure(
+  throw usageFailure(
     `It is unclear at which address others reach this machine${choices}: give --address HOST`,
-    EXIT.usage,
   );
 }

@@ -1,5 +1,7 @@
+import { Buffer, isUtf8 } from "node:buffer";
 import { styleText } from "node:util";
-import { writeAll } from "../base/mod.ts";
+import { messageOf, writeAll } from "../base/mod.ts";
+import type { Environment } from "../server/platform/config/sources.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
 const MAX_INPUT_BYTES = 64 * 1024 * 1024;
@@ -19,7 +21,7 @@ export interface Io {
   /** Reads all of a file. */
   readFile(path: string): Promise<Uint8Array>;
   /** The environment variables. */
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Environment;
   /** Whether standard input is a terminal. */
   readonly inIsTerminal: boolean;
   /** Reads a line of standard input; null at its end. */
@@ -36,13 +38,7 @@ export interface Io {
   now(): Date;
 }
 
-/**
- * Reads a stream to its end.
- *
- * @param stream The stream.
- * @param maxBytes The size limit.
- * @returns The bytes, or null if the stream exceeds the limit.
- */
+/** Reads a stream to its end. */
 export async function readBounded(
   stream: ReadableStream<Uint8Array>,
   maxBytes: number,
@@ -54,13 +50,7 @@ export async function readBounded(
     if (length > maxBytes) return null;
     chunks.push(chunk);
   }
-  const all = new Uint8Array(length);
-  let at = 0;
-  for (const chunk of chunks) {
-    all.set(chunk, at);
-    at += chunk.length;
-  }
-  return all;
+  return Buffer.concat(chunks);
 }
 
 async function readInputFrom(
@@ -84,17 +74,7 @@ async function readLine(): Promise<string | null> {
     : new TextDecoder().decode(buffer.subarray(0, count));
 }
 
-function mayColor(isTerminal: boolean): boolean {
-  const isAsked = (Deno.env.get("NO_COLOR") ?? "") === "" &&
-    Deno.env.get("TERM") !== "dumb";
-  return isTerminal && isAsked;
-}
-
-/**
- * Creates the real I/O of this process.
- *
- * @returns Standard streams, files, environment and signals.
- */
+/** Creates the real I/O of this process. */
 export function systemIo(): Io {
   const outIsTerminal = Deno.stdout.isTerminal();
   return {
@@ -109,7 +89,8 @@ export function systemIo(): Io {
     inIsTerminal: Deno.stdin.isTerminal(),
     readLine,
     outIsTerminal,
-    color: mayColor(outIsTerminal),
+    color: outIsTerminal && !Deno.env.get("NO_COLOR") &&
+      Deno.env.get("TERM") !== "dumb",
     onInterrupt: (run, also = []) => {
       const signals = ["SIGINT", ...also] as const;
       for (const signal of signals) Deno.addSignalListener(signal, run);
@@ -127,12 +108,7 @@ export type TextStyle = Parameters<typeof styleText>[0];
 /** Applies a style to text if colour is enabled. */
 export type Paint = (style: TextStyle, text: string) => string;
 
-/**
- * Creates a function that styles text, or returns it unchanged if colour is off.
- *
- * @param color Whether to colour.
- * @returns The function.
- */
+/** Creates a function that styles text, or returns it unchanged if colour is off. */
 export function createPaint(color: boolean): Paint {
   return (style, text) =>
     // Whether the stream is a terminal has been decided by the caller.
@@ -144,22 +120,12 @@ function escaped(character: string): string {
   return `\\u${code}`;
 }
 
-/**
- * Makes untrusted text safe to print on a terminal.
- *
- * @param text The text.
- * @returns The text with control characters escaped, including line feeds and tabs.
- */
+/** Makes untrusted text safe to print on a terminal. */
 export function escapeLine(text: string): string {
   return text.replaceAll(CONTROLS, escaped);
 }
 
-/**
- * Like {@linkcode escapeLine}, for multi-line text.
- *
- * @param text The text.
- * @returns The text with control characters escaped, except line feeds and tabs.
- */
+/** Like {@linkcode escapeLine}, for multi-line text. */
 export function escapeLines(text: string): string {
   return text.replaceAll(
     CONTROLS,
@@ -167,13 +133,7 @@ export function escapeLines(text: string): string {
   );
 }
 
-/**
- * Breaks text into lines at spaces.
- *
- * @param text The text. Its indentation is repeated on each line.
- * @param width The maximum line length.
- * @returns The lines.
- */
+/** Breaks text into lines at spaces. */
 export function wrapText(text: string, width: number): string[] {
   if (text.length <= width) return [text.trimEnd()];
   const indent = /^ */.exec(text)?.[0] ?? "";
@@ -215,28 +175,122 @@ export type FailureKind = "not_found" | "unreachable" | "denied";
 /** Thrown when a command fails. `main` prints the message and returns the exit code. */
 export class CommandFailure extends Error {
   override readonly name = "CommandFailure";
-  /** The exit code. */
-  readonly exitCode: number;
-  /** Advice for the user, printed line by line below the message. */
-  readonly hints: readonly string[];
-  /** What kind of failure it is, where that is known. */
-  readonly kind: FailureKind | null;
 
-  /**
-   * @param message What went wrong.
-   * @param exitCode One of {@linkcode EXIT}.
-   * @param hints Advice for the user.
-   * @param kind What kind of failure it is.
-   */
   constructor(
     message: string,
-    exitCode: number,
-    hints: readonly string[] = [],
-    kind: FailureKind | null = null,
+    readonly exitCode: number,
+    /** Advice for the user, printed line by line below the message. */
+    readonly hints: readonly string[] = [],
+    readonly kind: FailureKind | null = null,
   ) {
     super(message);
-    this.exitCode = exitCode;
-    this.hints = hints;
-    this.kind = kind;
   }
+
+  /** The message and the hints, safe to print. */
+  get text(): string {
+    return [`pgraft: ${this.message}`, ...this.hints].map(escapeLine).join(
+      "\n  ",
+    );
+  }
+}
+
+/** The command failed or was refused. */
+export function commandFailure(
+  message: string,
+  ...hints: readonly string[]
+): CommandFailure {
+  return new CommandFailure(message, EXIT.failure, hints);
+}
+
+/** The command line or the configuration is wrong, and nothing was tried. */
+export function usageFailure(
+  message: string,
+  ...hints: readonly string[]
+): CommandFailure {
+  return new CommandFailure(message, EXIT.usage, hints);
+}
+
+/** A lost terminal or SSH session must not cut such work off without its clean-up. */
+export const TERMINAL_SIGNALS: readonly Deno.Signal[] = ["SIGHUP", "SIGTERM"];
+
+/** Returns a signal that aborts at Ctrl-C and at the signals in `also`, until it is disposed of. */
+export function listenForInterrupt(
+  io: Io,
+  also?: readonly Deno.Signal[],
+  reason?: Error,
+): AbortSignal & Disposable {
+  const interrupt = new AbortController();
+  return Object.assign(interrupt.signal, {
+    [Symbol.dispose]: io.onInterrupt(() => interrupt.abort(reason), also),
+  });
+}
+
+/** Rejects on Ctrl-C, which does not interrupt a terminal read by itself. */
+export function untilInterrupted(signal: AbortSignal): Promise<never> {
+  return new Promise((_resolve, reject) => {
+    const fail = (): void =>
+      reject(new CommandFailure("Interrupted", EXIT.interrupted));
+    if (signal.aborted) fail();
+    else signal.addEventListener("abort", fail, { once: true });
+  });
+}
+
+/** Asks the user to confirm the consequences of an irreversible action, and throws unless the answer is yes. */
+export async function confirmAction(
+  io: Io,
+  lines: readonly string[],
+  signal = new AbortController().signal,
+): Promise<void> {
+  if (!io.inIsTerminal) {
+    throw usageFailure(
+      "Standard input is not a terminal, so pgraft cannot ask for confirmation; give --yes",
+      ...lines,
+    );
+  }
+  await io.err(`${escapeLines(lines.join("\n"))}\nGo on? [y/N] `);
+  const answer = await Promise.race([io.readLine(), untilInterrupted(signal)]);
+  if (!/^y(es)?$/i.test(answer?.trim() ?? "")) {
+    throw commandFailure("Nothing was done");
+  }
+}
+
+/** Reads a file that an option names. */
+export function readNamedFile(io: Io, path: string): Promise<Uint8Array> {
+  return io.readFile(path).catch((error) => {
+    if (error instanceof CommandFailure) throw error;
+    throw commandFailure(
+      `The file ${path} cannot be read: ${messageOf(error)}`,
+    );
+  });
+}
+
+export async function readNamedText(io: Io, path: string): Promise<string> {
+  return new TextDecoder().decode(await readNamedFile(io, path));
+}
+
+/** Reads a file, or standard input for `-`. Throws unless it is UTF-8, because a guess would change the text. */
+export async function readExactText(io: Io, path: string): Promise<string> {
+  const bytes = await (path === "-" ? io.readInput() : readNamedFile(io, path));
+  if (isUtf8(bytes)) return new TextDecoder().decode(bytes);
+  throw commandFailure(
+    "The input is not UTF-8; convert it, for example with iconv",
+  );
+}
+
+/** Joins lines for a terminal: escaped, and with a final line feed. */
+export function formatLines(...lines: readonly string[]): string {
+  return `${escapeLines(lines.join("\n"))}\n`;
+}
+
+/** Drops the items whose condition is false. */
+export function compact<T>(
+  items: readonly (T | false | null | undefined)[],
+): T[] {
+  return items.filter((item): item is T =>
+    item !== false && item !== null && item !== undefined
+  );
+}
+
+export function quoteShell(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`;
 }

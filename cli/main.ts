@@ -1,94 +1,73 @@
 import { basename } from "node:path";
 import { messageOf, readCommandLine } from "../base/mod.ts";
-import type { CommandNode } from "./command.ts";
-import { CLI_COMMANDS } from "./commands.ts";
+import type { CommandNode, Outcome } from "./command.ts";
+import { buildCommandTree } from "./commands.ts";
 import { fullHelp, shortHelp, usageError, versionText } from "./help.ts";
 import {
   CommandFailure,
+  commandFailure,
   escapeLine,
   EXIT,
   type FailureKind,
   type Io,
 } from "./io.ts";
-import {
-  buildCommandTree,
-  parseCommandLine,
-  type ParsedCommandLine,
-} from "./parse.ts";
+import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
 /** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
 const NAME_FLAG = "--program-name=";
 /** ramctrl takes these with every command. Leaving them out is harmless, which is not true of `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
 
-async function runLine({ program, args }: Invocation, io: Io): Promise<number> {
-  const root = buildCommandTree(CLI_COMMANDS);
+const RAMCTRL_CODES = new Map<FailureKind | number, number>([
+  ["not_found", 3],
+  ["unreachable", 4],
+  ["denied", 5],
+  [EXIT.unknown, 6],
+  [EXIT.noLeader, 7],
+]);
+
+async function runLine({ program, args }: Invocation, io: Io): Outcome {
+  const root = buildCommandTree();
   if (program === "ramd") {
     const { runRamd } = await import("./ramd.ts");
     return await runRamd(args, { io, root });
   }
   const parse = isRamctrl(args) ? parseRamctrlLine : parseCommandLine;
   const parsed = parse(root, args, io.env);
+  const { node } = parsed;
   switch (parsed.kind) {
     case "help":
-      await io.out(fullHelp(parsed.node, io.color));
-      return EXIT.ok;
+      return await io.out(fullHelp(node, io.color));
     case "bare":
-      await io.out(shortHelp(parsed.node, io.color));
-      return EXIT.ok;
+      return await io.out(shortHelp(node, io.color));
     case "version":
-      await io.out(versionText());
-      return EXIT.ok;
+      return await io.out(versionText());
     case "wrong":
-      await io.err(usageError(parsed.node, escapeLine(parsed.message)));
+      await io.err(usageError(node, escapeLine(parsed.message)));
       return EXIT.usage;
     case "run":
-      return await parsed.command.invoke(parsed.values, { io, root });
+      return await node.row.run?.(parsed, { io, root });
   }
 }
 
-async function report(error: unknown, io: Io): Promise<number> {
-  if (error instanceof Deno.errors.BrokenPipe) return EXIT.brokenPipe;
-  const failure = error instanceof CommandFailure
-    ? error
-    : new CommandFailure(messageOf(error), EXIT.failure);
-  const lines = [`pgraft: ${failure.message}`, ...failure.hints];
-  await io.err(`${lines.map(escapeLine).join("\n  ")}\n`);
-  return failure.exitCode;
-}
-
-/**
- * Runs a command line.
- *
- * @param args The arguments, as in `Deno.args`.
- * @param io The process's I/O.
- * @param calledAs The name of the program: `ramd` and `ramctrl` act as those.
- * @returns The exit code.
- *
- * @example Usage
- * ```ts
- * import { main, systemIo } from "./mod.ts";
- *
- * const code = await main(["--version"], systemIo());
- * if (code !== 0) throw new Error("The version can always be told");
- * ```
- */
+/** Runs a command line, and returns the exit code. */
 export async function main(
   args: readonly string[],
   io: Io,
   calledAs = "pgraft",
 ): Promise<number> {
   const invocation = resolveInvocation(calledAs, args);
-  const translate = isRamctrl(invocation.args)
-    ? ramctrlExitCode
-    : (code: number) => code;
+  const translate = (code: number, kind?: FailureKind | null): number =>
+    isRamctrl(invocation.args) && RAMCTRL_CODES.get(kind ?? code) || code;
   try {
-    return translate(await runLine(invocation, io), null);
+    return translate(await runLine(invocation, io) ?? EXIT.ok);
   } catch (error) {
-    return translate(
-      await report(error, io),
-      error instanceof CommandFailure ? error.kind : null,
-    );
+    if (error instanceof Deno.errors.BrokenPipe) return EXIT.brokenPipe;
+    const { text, exitCode, kind } = error instanceof CommandFailure
+      ? error
+      : commandFailure(messageOf(error));
+    await io.err(`${text}\n`);
+    return translate(exitCode, kind);
   }
 }
 
@@ -98,12 +77,7 @@ interface Invocation {
   readonly args: readonly string[];
 }
 
-/**
- * Tells the names `ramd` and `ramctrl` from all others.
- *
- * @param calledAs The first word of the process's command line.
- * @param words The arguments.
- */
+/** Tells the names `ramd` and `ramctrl` from all others. */
 export function resolveInvocation(
   calledAs: string,
   words: readonly string[],
@@ -124,28 +98,9 @@ export function ownProgramName(): string {
   return readCommandLine(Deno.pid)[0] ?? Deno.execPath();
 }
 
-const CODES: ReadonlyMap<FailureKind | number, number> = new Map<
-  FailureKind | number,
-  number
->([
-  ["not_found", 3],
-  ["unreachable", 4],
-  ["denied", 5],
-  [EXIT.unknown, 6],
-  [EXIT.noLeader, 7],
-]);
-
 /** Whether the program was started under the name ramctrl. */
 function isRamctrl([command, flag]: readonly string[]): boolean {
   return command === "ctl" && flag === "--ramctrl";
-}
-
-/** Translates an exit code of ctl. */
-function ramctrlExitCode(
-  code: number,
-  kind: FailureKind | null,
-): number {
-  return CODES.get(kind ?? code) ?? code;
 }
 
 /** Parses a command line for which {@linkcode isRamctrl} holds, with ramctrl's variables and global flags. */

@@ -11,22 +11,21 @@ import {
   type SettingTexts,
 } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
-import { KNOWN_SETTINGS } from "../server/platform/config/setting_names.ts";
 import {
   CONFIG_FILE_VARIABLE,
   type Environment,
+  SETTING_FLAG_NAMES,
 } from "../server/platform/config/sources.ts";
-import type { CliContext, PassThroughFlags } from "./command.ts";
-import { CommandFailure, EXIT } from "./io.ts";
-import { listCommands } from "./parse.ts";
+import {
+  type CliContext,
+  restArguments,
+  type SettingFlags,
+} from "./command.ts";
+import { usageFailure } from "./io.ts";
 
 /** A node's settings as flags of commands. */
-export const NODE_FLAGS: PassThroughFlags = {
-  names: [
-    "--config",
-    "--set",
-    ...KNOWN_SETTINGS.map((setting) => setting.flag),
-  ],
+export const NODE_FLAGS: SettingFlags = {
+  names: SETTING_FLAG_NAMES,
   help: () =>
     [
       "Settings:",
@@ -39,8 +38,16 @@ export const NODE_FLAGS: PassThroughFlags = {
     ].join("\n"),
 };
 
+/** The part of a command's row that lets it take the settings of this machine's node. */
+export const NODE_ARGUMENTS = {
+  args: {
+    settings: restArguments("SETTING", "The settings of this node, as flags"),
+  },
+  settingFlags: NODE_FLAGS,
+};
+
 /** The settings that a command writes into a new file. */
-export const WRITTEN_FLAGS: PassThroughFlags = {
+export const WRITTEN_FLAGS: SettingFlags = {
   names: NODE_FLAGS.names.filter((name) => name !== "--config"),
   help: () =>
     "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
@@ -51,15 +58,15 @@ export function readWrittenFlags(flags: readonly string[]): SettingTexts {
   try {
     return settingsOfFlags(flags);
   } catch (error) {
-    throw new CommandFailure(messageOf(error), EXIT.usage);
+    throw usageFailure(messageOf(error));
   }
 }
 
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */
 export function nodeEnvironment({ io, root }: CliContext): Environment {
   const others = new Set(
-    listCommands(root).flatMap(({ row }) =>
-      Object.values(row.options).map(({ env }) => env)
+    root.list().flatMap(({ options }) =>
+      Object.values(options).map(({ env }) => env)
     ),
   );
   // Both ctl and the node use this variable.
@@ -68,12 +75,7 @@ export function nodeEnvironment({ io, root }: CliContext): Environment {
   return Object.fromEntries(entries);
 }
 
-/**
- * Creates a function that loads a node's configuration.
- *
- * @param context The command's context.
- * @param args The node's settings as flags.
- */
+/** Creates a function that loads a node's configuration. */
 export function createConfigLoader(
   context: CliContext,
   args: readonly string[],
@@ -89,8 +91,6 @@ export function createConfigLoader(
 /**
  * Loads the configuration as the node's OS user. Root switches to that user first.
  *
- * @param load Loads the configuration.
- * @param how Whether this process is root, whether the node will run, and whether to check the secrets.
  * @throws {Error} If the node's data directory has another format.
  */
 export async function loadConfigAsNodeUser(
@@ -116,13 +116,7 @@ export async function loadConfigAsNodeUser(
   return await server.checkHost(loaded, { withSecrets });
 }
 
-/**
- * Loads the configuration for a command that works on this machine's node. Root becomes the node's user first.
- *
- * @param context What the command is handed.
- * @param args The flags that are the node's.
- * @param how Whether root makes the node's directories first.
- */
+/** Loads the configuration for a command that works on this machine's node. Root becomes the node's user first. */
 export async function loadLocalConfig(
   context: CliContext,
   args: readonly string[],
@@ -135,5 +129,5 @@ export async function loadLocalConfig(
   });
   if (loaded.ok) return loaded.config;
   await context.io.err(formatCheckReport(loaded));
-  throw new CommandFailure("Nothing was done", EXIT.usage);
+  throw usageFailure("Nothing was done");
 }

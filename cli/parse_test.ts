@@ -1,15 +1,15 @@
 import { assertEquals } from "@std/assert";
-import { CLI_COMMANDS } from "./commands.ts";
-import { buildCommandTree, listCommands, parseCommandLine } from "./parse.ts";
+import { buildCommandTree } from "./commands.ts";
+import { parseCommandLine } from "./parse.ts";
 
-const ROOT = buildCommandTree(CLI_COMMANDS);
+const ROOT = buildCommandTree();
 
 /** What a command line came to, in one line to compare. */
 function parsed(line: readonly string[], env = {}): string {
   const result = parseCommandLine(ROOT, line, env);
   switch (result.kind) {
     case "run":
-      return `run ${result.command.path} ${JSON.stringify(result.values.args)}`;
+      return `run ${result.node.row.path} ${JSON.stringify(result.args)}`;
     case "wrong":
       return `wrong in "${result.node.row.path}": ${result.message}`;
     case "help":
@@ -22,7 +22,7 @@ function parsed(line: readonly string[], env = {}): string {
 
 function optionOf(line: readonly string[], key: string, env = {}): unknown {
   const result = parseCommandLine(ROOT, line, env);
-  return result.kind === "run" ? result.values.options[key] : parsed(line, env);
+  return result.kind === "run" ? result.options[key] : parsed(line, env);
 }
 
 const PUT = ["ctl", "kv", "put"];
@@ -241,8 +241,8 @@ Deno.test("parseCommandLine() names the variable that is wrong", () => {
 });
 
 Deno.test("every example that a shell would not change is a command line that runs", () => {
-  for (const { row } of listCommands(ROOT)) {
-    for (const { line } of row.examples) {
+  for (const { row } of ROOT.list()) {
+    for (const line of Object.keys(row.examples)) {
       const [program, ...args] = line.split(" ");
       if (/[|$'<>~]/.test(line)) continue;
       assertEquals(program, "pgraft");

@@ -7,8 +7,8 @@ import {
   runMain,
   startFakeNode,
 } from "../tests/kits/cli/cli_kit.ts";
-import { CLI_COMMANDS } from "./commands.ts";
-import { buildCommandTree, findCommand, OTHER_COMMANDS } from "./parse.ts";
+import { buildCommandTree } from "./commands.ts";
+import { OTHER_COMMANDS } from "./parse.ts";
 
 const NAMES = {
   "":
@@ -94,9 +94,9 @@ Deno.test("C5: both forms of add-node send the same request", async () => {
 });
 
 Deno.test("another tool's word leads to our command", async () => {
-  const root = buildCommandTree(CLI_COMMANDS);
+  const root = buildCommandTree();
   for (const [word, ours] of OTHER_COMMANDS) {
-    assert(findCommand(root, ours.split(" ")), ours);
+    assert(root.find(...ours.split(" ")), ours);
     assertMatch(
       (await runMain(["ctl", word])).err,
       new RegExp(`did you mean pgraft ${ours}\n`),

@@ -1,11 +1,11 @@
 import {
+  formatArgument,
   messageOf,
   openSocketPath,
   pollUntil,
   readCommandLine,
-  splitFlag,
+  splitArguments,
   systemClock,
-  takeFlagValue,
   writeAll,
 } from "../base/mod.ts";
 import {
@@ -15,21 +15,21 @@ import {
   parseRamFile,
 } from "../server/compat/import.ts";
 import {
-  DEFAULT_CONFIG_FILE,
   type LoadConfigResult,
   loadConfiguration,
 } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
-import type { ConfigProblem } from "../server/platform/config/origin.ts";
 import { formatCheckReport } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
 import {
   CONFIG_FILE_VARIABLE,
+  type ConfigProblem,
+  DEFAULT_CONFIG_FILE,
   type Environment,
 } from "../server/platform/config/sources.ts";
 import { BOOLEAN_TYPE } from "../server/platform/config/value_types.ts";
 import { runNode } from "../server/run.ts";
-import type { CliContext } from "./command.ts";
+import type { CliContext, Outcome } from "./command.ts";
 import { VERSION, versionText } from "./help.ts";
 import { EXIT } from "./io.ts";
 import { loadConfigAsNodeUser, nodeEnvironment } from "./node_flags.ts";
@@ -57,54 +57,48 @@ Options:
 pgraft serve --help lists the settings. pgraft import translates the file.
 `;
 
+/** Other names of ramd's own flags. */
+const FLAG_ALIASES: ReadonlyMap<string, string> = new Map([
+  ["-h", "--help"],
+  ["-V", "--version"],
+  ["--validate", "--check"],
+  ["--config-check", "--check"],
+  ["-c", "--config"],
+  ["-p", "--pid-file"],
+  ["-D", "--daemonize"],
+]);
+
 interface RamdFlags {
-  action: "run" | "check" | "help" | "version";
-  config: string | null;
-  pidFile: string | null;
-  daemonize: boolean | null;
+  action?: "--check" | "--help" | "--version";
+  "--config"?: string;
+  "--pid-file"?: string;
+  daemonize?: boolean;
   readonly settings: string[];
 }
 
-/** As getopt does, reads `-Dcfile` as `-D -c file`. */
-function splitShortFlags(word: string): string[] {
-  const [, letter, rest] = /^-([DclLp])([^=].*)$/.exec(word) ?? [];
-  if (rest === undefined) return [word];
-  return [
-    `-${letter}`,
-    ...letter === "D" ? splitShortFlags(`-${rest}`) : [rest],
-  ];
-}
-
 function readFlags(args: readonly string[]): RamdFlags {
-  const flags: RamdFlags = {
-    action: "run",
-    config: null,
-    pidFile: null,
-    daemonize: null,
-    settings: [],
-  };
-  const rest = args.flatMap(splitShortFlags);
-  for (let word = rest.shift(); word !== undefined; word = rest.shift()) {
-    const { name, inline } = splitFlag(word);
-    const is = (...names: string[]): boolean => names.includes(name);
-    const file = (): string => {
-      const path = takeFlagValue(inline, rest);
-      if (path) return path;
-      throw new Error(`A file is missing after ${name}`);
-    };
-    if (is("-h", "--help")) flags.action = "help";
-    else if (is("-V", "--version")) flags.action = "version";
-    else if (is("--check", "--validate", "--config-check")) {
-      flags.action = "check";
-    } else if (is("-c", "--config")) flags.config = file();
-    else if (is("-p", "--pid-file")) flags.pidFile = file();
-    else if (is("--foreground")) flags.daemonize = false;
-    else if (is("--adopt")) flags.settings.push("--cluster-adopt=true");
-    else if (is("-D", "--daemonize")) {
-      const parsed = BOOLEAN_TYPE.parse(inline ?? "true");
-      if (!parsed.ok) throw new Error(`${name} takes true or false`);
+  const flags: RamdFlags = { settings: [] };
+  const nameOf = (flag: string): string => FLAG_ALIASES.get(flag) ?? flag;
+  const takes = (flag: string, next?: string): boolean =>
+    next === undefined
+      ? flag !== "-D"
+      : ["--config", "--pid-file"].includes(nameOf(flag));
+  for (const one of splitArguments(args, takes)) {
+    const { flag, value } = one.flag === null ? { flag: "", value: null } : one;
+    const name = nameOf(flag);
+    if (name === "--help" || name === "--version" || name === "--check") {
+      flags.action = name;
+    } else if (name === "--config" || name === "--pid-file") {
+      if (!value) throw new Error(`A file is missing after ${flag}`);
+      flags[name] = value;
+    } else if (name === "--foreground") flags.daemonize = false;
+    else if (name === "--daemonize") {
+      const parsed = BOOLEAN_TYPE.parse(value ?? "true");
+      if (!parsed.ok) throw new Error(`${flag} takes true or false`);
       flags.daemonize = parsed.value;
-    } else flags.settings.push(word);
+    } else {flags.settings.push(
+        name === "--adopt" ? "--cluster-adopt=true" : formatArgument(one),
+      );}
   }
   return flags;
 }
@@ -113,14 +107,12 @@ function readFlags(args: readonly string[]): RamdFlags {
 export async function runRamd(
   args: readonly string[],
   context: CliContext,
-): Promise<number> {
+): Outcome {
   const { io } = context;
   const { action, settings, ...flags } = readFlags(args);
-  if (action === "help" || action === "version") {
-    await io.out(action === "help" ? HELP : versionText());
-    return EXIT.ok;
-  }
-  const path = flags.config ??
+  if (action === "--help") return await io.out(HELP);
+  if (action === "--version") return await io.out(versionText());
+  const path = flags["--config"] ??
     (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
   const read = (): Promise<RamdConfig> =>
     loadRamdConfig(path, settings, nodeEnvironment(context));
@@ -135,10 +127,9 @@ export async function runRamd(
       }),
     );
   const first = await read();
-  const runs = action === "run";
+  const runs = action === undefined;
   if (runs && first.loaded.ok && (flags.daemonize ?? first.daemonize)) {
-    await startRamdDaemon(first.loaded.config, args);
-    return EXIT.ok;
+    return await startRamdDaemon(first.loaded.config, args);
   }
   const loaded = await loadConfigAsNodeUser(load, {
     isRoot: io.isRoot,
@@ -149,7 +140,7 @@ export async function runRamd(
     await (runs ? io.err : io.out)(formatCheckReport(loaded));
     return loaded.ok ? EXIT.ok : EXIT.failure;
   }
-  const pidFile = flags.pidFile ?? first.pidFile;
+  const pidFile = flags["--pid-file"] ?? first.pidFile;
   await using _held = pidFile === null ? null : await holdRamdPidFile(pidFile);
   return await runNode(loaded, { version: VERSION, load });
 }

@@ -1,7 +1,6 @@
 import {
   messageOf,
   parseDurationMs,
-  parsedValue,
   parseLsn,
   resetPriority,
   type ValueType,
@@ -12,56 +11,61 @@ import {
   type CliContext,
   defineCommand,
   flagOption,
-  type OptionValues,
+  type Outcome,
   requiredArgument,
   requiredOption,
-  restArguments,
   textType,
   valueOption,
+  type Values,
+  valueType,
 } from "./command.ts";
-import { CONFIRM_OPTIONS } from "./ctl/change.ts";
-import { parseTimestamp } from "./ctl/schedule.ts";
-import { CTL_OPTIONS } from "./ctl/session.ts";
-import { CommandFailure, escapeLines, EXIT } from "./io.ts";
-import { loadLocalConfig, NODE_FLAGS } from "./node_flags.ts";
+import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
+import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
+import {
+  EXIT,
+  formatLines,
+  listenForInterrupt,
+  TERMINAL_SIGNALS,
+  usageFailure,
+} from "./io.ts";
+import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 
 const SHARED_OPTIONS = {
-  archive: valueOption(textType("ID"), {
-    help: "Which of the target's archives, if several have that state",
-  }),
-  from: valueOption(textType("BACKUP"), {
-    help: "Begin with this backup, if a newer one is damaged",
-  }),
-  oldKeys: flagOption({
-    help:
-      "Trust objects with a replaced key, which whoever knew it could forge",
-  }),
-  unverified: flagOption({
-    help:
-      "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
-  }),
+  archive: valueOption(
+    textType("ID"),
+    "Which of the target's archives, if several have that state",
+  ),
+  from: valueOption(
+    textType("BACKUP"),
+    "Begin with this backup, if a newer one is damaged",
+  ),
+  oldKeys: flagOption(
+    "Trust objects with a replaced key, which whoever knew it could forge",
+  ),
+  unverified: flagOption(
+    "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
+  ),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
 const PREVIEW_OPTIONS = { ...CTL_OPTIONS, ...SHARED_OPTIONS };
 
 /** A state to restore. */
-export const WANTED_STATE_TYPE: ValueType<WantedState> = {
-  placeholder: "WHEN",
-  allowed:
-    'a time such as 14:05:30, "10min ago" or 2027-01-31T14:05:30Z, an LSN, the name of a backup or restore point, or latest',
-  parse: (text) => parsedValue(parseWantedState(text)),
-};
+export const WANTED_STATE_TYPE: ValueType<WantedState> = valueType(
+  "WHEN",
+  'a time such as 14:05:30, "10min ago" or 2027-01-31T14:05:30Z, an LSN, the name of a backup or restore point, or latest',
+  parseWantedState,
+);
 
-const WHEN_OPTION = requiredOption(WANTED_STATE_TYPE, {
-  help:
-    `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
-});
+const WHEN_OPTION = requiredOption(
+  WANTED_STATE_TYPE,
+  `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
+);
 
 const ABOUT_PREVIEW =
   "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
   "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
 
-interface RestoreRequest extends OptionValues<typeof SHARED_OPTIONS> {
+interface RestoreRequest extends Values<typeof SHARED_OPTIONS> {
   readonly to: WantedState;
   readonly preview: boolean;
   readonly here: boolean;
@@ -85,7 +89,7 @@ async function restore(
   { to, archive, from, oldKeys, unverified, dryRun, preview, here, settings }:
     RestoreRequest,
   context: CliContext,
-): Promise<number> {
+): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, settings, {
     makesDirectories: true,
@@ -93,24 +97,19 @@ async function restore(
   // The work must not outrank a running PostgreSQL.
   resetPriority();
   const server = await import("../server/mod.ts");
-  const interrupt = new AbortController();
-  const { signal } = interrupt;
-  const release = io.onInterrupt(() => interrupt.abort(), [
-    "SIGHUP",
-    "SIGTERM",
-  ]);
+  using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   let [printed, printing] = ["", Promise.resolve()];
   const onProgress = (text: string): void => {
     const step = text.replace(/\d %$/, "");
     if (step !== printed) {
-      printing = printing.then(() => io.err(`${escapeLines(text)}\n`)).catch(
+      printing = printing.then(() => io.err(formatLines(text))).catch(
         () => {},
       );
     }
     printed = step;
   };
   const print = (text: string): Promise<void> =>
-    printing.then(() => io.out(`${escapeLines(text)}\n`));
+    printing.then(() => io.out(formatLines(text)));
   const options = {
     to: to(io.now()),
     archive,
@@ -142,20 +141,18 @@ async function restore(
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
     await printing;
-    release();
   }
 }
 
 function previewHere(
   to: WantedState,
-  options: OptionValues<typeof PREVIEW_OPTIONS>,
+  options: Values<typeof PREVIEW_OPTIONS>,
   context: CliContext,
-): Promise<number> {
+): Outcome {
   const { api, cluster, config, json, output } = options;
   if (api.length > 0 || cluster !== null || json || output !== null) {
-    throw new CommandFailure(
+    throw usageFailure(
       "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
-      EXIT.usage,
     );
   }
   return restore({
@@ -167,7 +164,6 @@ function previewHere(
   }, context);
 }
 
-/** `pgraft restore`. */
 export const RESTORE_COMMAND: CliCommand = defineCommand({
   path: "restore",
   summary: "Found a new cluster from a backup, at any second of its archive",
@@ -175,34 +171,27 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
     "Run it before the nodes' first start, on the member with the lowest ID or on all. That one restores, and the others " +
     "clone it once they are started. It overwrites nothing. docs/backup.md has the steps.",
   ],
-  examples: [
-    {
-      line: "pgraft restore --to latest --backup-key-file backup_keys",
-      does: "Restore all that the archive has",
-    },
-    {
-      line: "pgraft restore --to 14:05:30 --preview",
-      does: "Look at that second beside the running cluster",
-    },
-  ],
+  examples: {
+    "pgraft restore --to latest --backup-key-file backup_keys":
+      "Restore all that the archive has",
+    "pgraft restore --to 14:05:30 --preview":
+      "Look at that second beside the running cluster",
+  },
   options: {
     to: WHEN_OPTION,
-    target: valueOption(textType("TARGET"), {
-      help: "Where the backups are; by default target in [backup]",
-    }),
-    here: flagOption({
-      help:
-        "Restore on this node, whatever its ID; never on two, which would make two clusters",
-    }),
-    preview: flagOption({
-      help: "Open the state read-only until Ctrl-C, and found nothing",
-    }),
+    target: valueOption(
+      textType("TARGET"),
+      "Where the backups are; by default target in [backup]",
+    ),
+    here: flagOption(
+      "Restore on this node, whatever its ID; never on two, which would make two clusters",
+    ),
+    preview: flagOption(
+      "Open the state read-only until Ctrl-C, and found nothing",
+    ),
     ...SHARED_OPTIONS,
   },
-  args: {
-    settings: restArguments("SETTING", "The settings of this node, as flags"),
-  },
-  ownFlags: NODE_FLAGS,
+  ...NODE_ARGUMENTS,
   run: ({ options, args }, context) =>
     restore({
       ...options,
@@ -219,10 +208,10 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup restore",
     summary: "Open a backup read-only beside the cluster",
     about: [ABOUT_PREVIEW],
-    examples: [{
-      line: "pgraft ctl backup restore before-migration",
-      does: "See the database as that backup has it",
-    }],
+    examples: {
+      "pgraft ctl backup restore before-migration":
+        "See the database as that backup has it",
+    },
     options: PREVIEW_OPTIONS,
     args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
     run: ({ options, args }, context) =>
@@ -237,28 +226,17 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
     summary:
       "Open a past second read-only beside the cluster, to copy data back",
     about: [ABOUT_PREVIEW],
-    examples: [{
-      line: "pgraft ctl rescue --time 14:05:30",
-      does: "See the database before a DROP TABLE",
-    }],
+    examples: {
+      "pgraft ctl rescue --time 14:05:30":
+        "See the database before a DROP TABLE",
+    },
     options: { time: WHEN_OPTION, ...PREVIEW_OPTIONS },
-    args: {},
     run: ({ options }, context) => previewHere(options.time, options, context),
   }),
 ];
 
 /** Returns the state to restore, given the present. */
 type WantedState = (now: Date) => RestoreOptions["to"];
-
-function lastTimeOfDay(
-  now: Date,
-  [hours, minutes, seconds = 0]: number[],
-): number {
-  const onDay = (day: number): number =>
-    new Date(now.getFullYear(), now.getMonth(), day, hours, minutes, seconds)
-      .getTime();
-  return onDay(now.getDate() - Number(onDay(now.getDate()) > now.getTime()));
-}
 
 function parseWantedState(text: string): WantedState | null {
   if (text === "latest") return () => ({ kind: "latest" });
@@ -275,7 +253,7 @@ function parseWantedState(text: string): WantedState | null {
   if (/^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/.test(text)) {
     return (now) => ({
       kind: "time",
-      atMs: lastTimeOfDay(now, text.split(":").map(Number)),
+      atMs: timeOfDay(now, text, -1),
     });
   }
   // A mistyped time would be looked for in all WAL.

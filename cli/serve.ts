@@ -1,21 +1,22 @@
 import { messageOf } from "../base/mod.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import { formatCheckReport } from "../server/platform/config/report.ts";
-import type { SettingType } from "../server/platform/config/value_types.ts";
 import { ROUTER_SETTINGS } from "../server/router/settings.ts";
 import type { StandaloneRouterOptions } from "../server/router/standalone.ts";
 import {
   type CliCommand,
-  type CliContext,
   defineCommand,
   flagOption,
+  longOptionName,
+  type Outcome,
+  parseValue,
   requiredOption,
   restArguments,
   textType,
   valueOption,
 } from "./command.ts";
 import { VERSION } from "./help.ts";
-import { CommandFailure, EXIT } from "./io.ts";
+import { EXIT, type Io, listenForInterrupt, usageFailure } from "./io.ts";
 import {
   createConfigLoader,
   loadConfigAsNodeUser,
@@ -24,44 +25,7 @@ import {
 
 const FILE = textType("FILE");
 
-interface ServeOptions {
-  readonly check: boolean;
-  readonly adopt: boolean;
-  readonly dryRun: boolean;
-}
-
-async function serve(
-  { check, adopt, dryRun }: ServeOptions,
-  args: readonly string[],
-  context: CliContext,
-): Promise<number> {
-  const { io } = context;
-  const load = createConfigLoader(
-    context,
-    adopt ? [...args, "--cluster-adopt=true"] : args,
-  );
-  const loaded = await loadConfigAsNodeUser(load, {
-    isRoot: io.isRoot,
-    runs: !check && !dryRun,
-    withSecrets: check,
-  });
-  if (check) {
-    await io.out(formatCheckReport(loaded));
-    return loaded.ok ? EXIT.ok : EXIT.usage;
-  }
-  if (!loaded.ok) {
-    await io.err(formatCheckReport(loaded));
-    return EXIT.usage;
-  }
-  if (dryRun) return await tryAdoption(loaded.config, context);
-  const { runNode } = await import("../server/mod.ts");
-  return await runNode(loaded, { version: VERSION, load });
-}
-
-async function tryAdoption(
-  config: NodeConfig,
-  { io }: CliContext,
-): Promise<number> {
+async function tryAdoption(config: NodeConfig, io: Io): Outcome {
   if (!config.cluster.adopt) {
     await io.err("--dry-run says what --adopt would change; give both\n");
     return EXIT.usage;
@@ -77,7 +41,6 @@ async function tryAdoption(
   }
 }
 
-/** `pgraft serve`. */
 export const SERVE_COMMAND: CliCommand = defineCommand({
   path: "serve",
   summary: "Run a node",
@@ -85,43 +48,51 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
     "Settings are read from flags, then environment variables, then the file of --config " +
     "(/etc/pgraft/pgraft.conf when it is there), then defaults.",
   ],
-  examples: [
-    {
-      line: "pgraft serve --config /etc/pgraft/pgraft.conf",
-      does: "Run the node that a file describes",
-    },
-    {
-      line: "pgraft serve --config node1.conf --check",
-      does:
-        "Print every setting with its source, and what is wrong, and run nothing",
-    },
-    {
-      line: "pgraft serve --config node1.conf --adopt --dry-run",
-      does: "Show what adopting the node's existing database would change",
-    },
-    {
-      line: "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 " +
-        "--raft-listen 127.0.0.1:7400",
-      does: "Run a node alone",
-    },
-  ],
+  examples: {
+    "pgraft serve --config /etc/pgraft/pgraft.conf":
+      "Run the node that a file describes",
+    "pgraft serve --config node1.conf --check":
+      "Print every setting with its source, and what is wrong, and run nothing",
+    "pgraft serve --config node1.conf --adopt --dry-run":
+      "Show what adopting the node's existing database would change",
+    "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400":
+      "Run a node alone",
+  },
   options: {
-    check: flagOption({
-      help:
-        "Print the settings with their sources and exit, 2 if they are wrong",
-    }),
-    adopt: flagOption({
-      help:
-        "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
-    }),
-    dryRun: flagOption({
-      help:
-        "With --adopt: print what would change, or what prevents adoption, and change nothing",
-    }),
+    check: flagOption(
+      "Print the settings with their sources and exit, 2 if they are wrong",
+    ),
+    adopt: flagOption(
+      "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
+    ),
+    dryRun: flagOption(
+      "With --adopt: print what would change, or what prevents adoption, and change nothing",
+    ),
   },
   args: { settings: restArguments("SETTING", "The settings below, as flags") },
-  ownFlags: NODE_FLAGS,
-  run: ({ options, args }, context) => serve(options, args.settings, context),
+  settingFlags: NODE_FLAGS,
+  run: async (
+    { options: { check, adopt, dryRun }, args: { settings } },
+    context,
+  ) => {
+    const { io } = context;
+    const load = createConfigLoader(
+      context,
+      adopt ? [...settings, "--cluster-adopt=true"] : settings,
+    );
+    const loaded = await loadConfigAsNodeUser(load, {
+      isRoot: io.isRoot,
+      runs: !check && !dryRun,
+      withSecrets: check,
+    });
+    if (check || !loaded.ok) {
+      await (check ? io.out : io.err)(formatCheckReport(loaded));
+      return loaded.ok ? EXIT.ok : EXIT.usage;
+    }
+    if (dryRun) return await tryAdoption(loaded.config, io);
+    const { runNode } = await import("../server/mod.ts");
+    return await runNode(loaded, { version: VERSION, load });
+  },
 });
 
 /** These are about the cluster, so the router follows the nodes' values. */
@@ -138,27 +109,28 @@ const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
 };
 
 const OPTIONS = {
-  api: requiredOption(textType("URLS"), {
-    help: "The APIs of some nodes, with commas; the router learns the others",
-    env: "PGRAFT_ROUTER_API",
-  }),
-  tokenFile: requiredOption(FILE, {
-    help: "A token with the right to route",
+  api: requiredOption(
+    textType("URLS"),
+    "The APIs of some nodes, with commas; the router learns the others",
+    { env: "PGRAFT_ROUTER_API" },
+  ),
+  tokenFile: requiredOption(FILE, "A token with the right to route", {
     env: "PGRAFT_ROUTER_TOKEN_FILE",
   }),
-  caFile: valueOption(FILE, {
-    help: "The authority of the APIs' certificates",
+  caFile: valueOption(FILE, "The authority of the APIs' certificates", {
     env: "PGRAFT_ROUTER_CA_FILE",
   }),
-  tlsCert: valueOption(FILE, {
-    help: "The certificate for clients; without one the router makes its own",
-    env: "PGRAFT_ROUTER_TLS_CERT",
-  }),
-  tlsKey: valueOption(FILE, { help: "Its key", env: "PGRAFT_ROUTER_TLS_KEY" }),
-  health: valueOption(textType("HOST:PORT"), {
-    help: "Where /livez, /readyz and /metrics are served, without a token",
-    env: "PGRAFT_ROUTER_HEALTH",
-  }),
+  tlsCert: valueOption(
+    FILE,
+    "The certificate for clients; without one the router makes its own",
+    { env: "PGRAFT_ROUTER_TLS_CERT" },
+  ),
+  tlsKey: valueOption(FILE, "Its key", { env: "PGRAFT_ROUTER_TLS_KEY" }),
+  health: valueOption(
+    textType("HOST:PORT"),
+    "Where /livez, /readyz and /metrics are served, without a token",
+    { env: "PGRAFT_ROUTER_HEALTH" },
+  ),
 };
 
 function optionNameOf(key: string): string {
@@ -168,35 +140,30 @@ function optionNameOf(key: string): string {
 const SETTING_OPTIONS = Object.fromEntries(
   Object.values(OWN_SETTINGS).map(({ key, help, default: given }) => [
     optionNameOf(key),
-    valueOption(textType("VALUE"), {
-      help: `${help} (default: ${DEFAULT_ADDRESSES[key] ?? (given || "none")})`,
-      env: `PGRAFT_ROUTER_${key.toUpperCase()}`,
-    }),
+    valueOption(
+      textType("VALUE"),
+      `${help} (default: ${DEFAULT_ADDRESSES[key] ?? (given || "none")})`,
+      { env: `PGRAFT_ROUTER_${key.toUpperCase()}` },
+    ),
   ]),
 );
-
-function parseSetting<T>(key: string, type: SettingType<T>, text: string): T {
-  const parsed = type.parse(text);
-  if (parsed.ok) return parsed.value;
-  throw new CommandFailure(
-    `--${key.replaceAll("_", "-")} is "${text}"; allowed: ${type.allowed}`,
-    EXIT.usage,
-  );
-}
 
 function settingsOf(
   given: Readonly<Record<string, string | null>>,
 ): StandaloneRouterOptions["settings"] {
-  const entries = Object.entries(OWN_SETTINGS).map((
-    [property, { key, type, default: preset }],
-  ) => [
-    property,
-    parseSetting<unknown>(
-      key,
-      type,
-      given[optionNameOf(key)] ?? DEFAULT_ADDRESSES[key] ?? preset ?? "",
-    ),
-  ]);
+  const entries = Object.entries(OWN_SETTINGS).map(
+    ([property, { key, type, default: preset }]) => {
+      const name = optionNameOf(key);
+      return [
+        property,
+        parseValue<unknown>(
+          type,
+          given[name] ?? DEFAULT_ADDRESSES[key] ?? preset ?? "",
+          longOptionName(name),
+        ),
+      ];
+    },
+  );
   return Object.fromEntries(entries);
 }
 
@@ -205,13 +172,11 @@ function urlOf(api: string): string {
   if (url?.protocol === "http:" || url?.protocol === "https:") {
     return url.origin;
   }
-  throw new CommandFailure(
+  throw usageFailure(
     `--api has "${api}"; give URLs such as https://10.0.0.1:8008`,
-    EXIT.usage,
   );
 }
 
-/** `pgraft router`. */
 export const ROUTER_COMMAND: CliCommand = defineCommand({
   path: "router",
   summary: "Run a router without a database",
@@ -219,21 +184,16 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
     "It is no member of the cluster and keeps no state, so its sessions outlive the restart or replacement of any node. " +
     "Make its token with pgraft ctl token create NAME --right route. The pg_hba rules must admit this machine.",
   ],
-  examples: [{
-    line:
-      "pgraft router --api https://10.0.0.1:8008 --token-file router.token --ca-file ca.crt",
-    does: "Serve the applications of this machine",
-  }],
+  examples: {
+    "pgraft router --api https://10.0.0.1:8008 --token-file router.token --ca-file ca.crt":
+      "Serve the applications of this machine",
+  },
   options: { ...OPTIONS, ...SETTING_OPTIONS },
-  args: {},
-  run: async ({ options }) => {
+  run: async ({ options }, { io }) => {
     const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } =
       options;
     if ((cert === null) !== (key === null)) {
-      throw new CommandFailure(
-        "Give both --tls-cert and --tls-key, or neither",
-        EXIT.usage,
-      );
+      throw usageFailure("Give both --tls-cert and --tls-key, or neither");
     }
     const given = {
       settings: settingsOf(options),
@@ -241,10 +201,10 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
       tokenFile,
       caFile,
       tls: cert === null || key === null ? null : { cert, key },
-      health: parseSetting(
-        "health",
+      health: parseValue(
         ROUTER_SETTINGS.readWrite.type,
         health ?? "",
+        "--health",
       ),
     };
     const { runStandaloneRouter } = await import(
@@ -258,20 +218,10 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
       format: "text",
       node: { id: 0, name: "router" },
     });
-    const stopping = new AbortController();
-    const stop = (): void => stopping.abort();
-    for (const signal of ["SIGINT", "SIGTERM"] as const) {
-      Deno.addSignalListener(signal, stop);
-    }
+    using signal = listenForInterrupt(io, ["SIGTERM"]);
     try {
-      await runStandaloneRouter({ ...given, signal: stopping.signal });
-      return EXIT.ok;
-    } catch (error) {
-      throw new CommandFailure(messageOf(error), EXIT.failure);
+      await runStandaloneRouter({ ...given, signal });
     } finally {
-      for (const signal of ["SIGINT", "SIGTERM"] as const) {
-        Deno.removeSignalListener(signal, stop);
-      }
       await logging.dispose();
     }
   },

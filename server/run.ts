@@ -3,8 +3,8 @@ import { refuseWipedNode } from "./members/local_commands.ts";
 import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import { formatConfigProblem } from "./platform/config/origin.ts";
 import { changedSettings } from "./platform/config/report.ts";
+import { formatConfigProblem } from "./platform/config/sources.ts";
 import {
   NO_HOST,
   type NodeHost,

@@ -12,10 +12,12 @@ import {
   AUTO_TLS_FILES,
   loadConfiguration,
 } from "../../server/platform/config/load.ts";
-import { formatConfigProblem } from "../../server/platform/config/origin.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
-import type { Environment } from "../../server/platform/config/sources.ts";
-import { CommandFailure, EXIT, type Io } from "../io.ts";
+import {
+  type Environment,
+  formatConfigProblem,
+} from "../../server/platform/config/sources.ts";
+import { type Io, usageFailure } from "../io.ts";
 import {
   containerHbaSettings,
   containerSuperuser,
@@ -48,11 +50,6 @@ const SECRET_VARIABLES = {
 
 /**
  * Writes a container's configuration and readies its volume. All checks come before the first change to the volume.
- *
- * @param io The process's I/O, with the container's environment.
- * @param file The configuration file to write. Secrets go beside it.
- * @param args The arguments for `postgres`.
- * @returns The node's data directory.
  */
 export async function prepareContainer(
   io: Io,
@@ -160,9 +157,8 @@ async function findAdoptedHba(
     }
     if (!/^\s*hba_file\b/im.test(text)) continue;
     // The unused pg_hba.conf may admit more than that file.
-    throw new CommandFailure(
+    throw usageFailure(
       `${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`,
-      EXIT.usage,
     );
   }
   return await readDatabaseFile(layout, "pg_hba.conf") ?? "";
@@ -194,10 +190,9 @@ async function writeConfiguration(
     readFile: readTextFileIfExists,
   });
   if (loaded.ok) return;
-  throw new CommandFailure(
+  throw usageFailure(
     "The container's variables give a wrong configuration:",
-    EXIT.usage,
-    loaded.errors.map(formatConfigProblem),
+    ...loaded.errors.map(formatConfigProblem),
   );
 }
 
@@ -209,13 +204,7 @@ async function warnOfSmallShm(io: Io): Promise<void> {
   );
 }
 
-/**
- * Derives a node's ID and addresses from the container's host name.
- *
- * @param hostname The container's host name.
- * @param nodes The value of PGRAFT_NODES: the founders' host names. Empty for a single node.
- * @returns The settings, by `section.key`.
- */
+/** Derives a node's ID and addresses from the container's host name. */
 export function memberSettings(
   hostname: string,
   nodes: string,

@@ -7,7 +7,7 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
-import { CommandFailure, EXIT } from "../io.ts";
+import { usageFailure } from "../io.ts";
 
 /** The data directory inside a volume that the official image used as the data directory itself. */
 const INNER_DATA_DIR = "pgdata";
@@ -167,10 +167,9 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
   if (uid !== 0 && uid !== Deno.uid()) {
     refuseContainer(what, `user: "${uid}:${gid}"`);
   }
-  throw new CommandFailure(
+  throw usageFailure(
     `${what}; mount it writable, and run on the host:`,
-    EXIT.usage,
-    [`chown ${Deno.uid()} DIRECTORY`],
+    `chown ${Deno.uid()} DIRECTORY`,
   );
 }
 
@@ -190,10 +189,7 @@ export async function refuseUncleanDatabase(
   };
   for (const [name, reason] of Object.entries(reasons)) {
     if (!await pathExists(join(directory, name))) continue;
-    throw new CommandFailure(
-      `The database in ${directory} ${reason}`,
-      EXIT.usage,
-    );
+    throw usageFailure(`The database in ${directory} ${reason}`);
   }
 }
 
@@ -237,16 +233,9 @@ export async function readDatabaseFile(
     await readTextFileIfExists(join(volume, name));
 }
 
-/**
- * Refuses to start the container.
- *
- * @param what What is wrong.
- * @param line A line for the compose file that mends it.
- */
+/** Refuses to start the container. */
 export function refuseContainer(what: string, line: string): never {
-  throw new CommandFailure(`${what}; write a line such as:`, EXIT.usage, [
-    line,
-  ]);
+  throw usageFailure(`${what}; write a line such as:`, line);
 }
 
 /** Where containers and pods have their addresses. */
@@ -269,12 +258,7 @@ export function containerSuperuser(env: Environment): string {
   return env["POSTGRES_USER"] || "postgres";
 }
 
-/**
- * Translates the variables with which the official image creates a database.
- *
- * @param env The container's environment.
- * @returns The settings, by `section.key`.
- */
+/** Translates the variables with which the official image creates a database. */
 export function newDatabaseSettings(env: Environment): Record<string, string> {
   if (
     !env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust"
@@ -315,12 +299,7 @@ function splitInitdbArguments(text: string): string[] {
   });
 }
 
-/**
- * Translates the arguments of `postgres -c name=value`.
- *
- * @param args The container's command, without `postgres`.
- * @returns The settings, by `section.key`.
- */
+/** Translates the arguments of `postgres -c name=value`. */
 export function serverArgumentSettings(
   args: readonly string[],
 ): Record<string, string> {
@@ -339,13 +318,7 @@ export function serverArgumentSettings(
   );
 }
 
-/**
- * Lists the pg_hba rules of a new cluster.
- *
- * @param env The container's environment.
- * @param formerFile The pg_hba.conf of a database that is adopted. Its rules stay.
- * @returns The settings, by `section.key`.
- */
+/** Lists the pg_hba rules of a new cluster. */
 export function containerHbaSettings(
   env: Environment,
   formerFile: string | null,

@@ -9,23 +9,15 @@ import {
 } from "../../server/backup/schemas.ts";
 import {
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   flagOption,
   optionalArgument,
+  type Outcome,
   requiredArgument,
   textType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import { commandFailure, escapeLine, readNamedText } from "../io.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  printResult,
-  printSuccess,
-  readNamedFile,
-} from "./session.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
 
 const LIST_COMMAND = "pgraft ctl backup list";
@@ -37,14 +29,13 @@ function fetchBackups({ client }: CtlSession): Promise<BackupsJson> {
   return client.get(BACKUPS_RESPONSE, "/v1/backups");
 }
 
-async function runJob(session: CtlSession, body: object): Promise<number> {
-  const started = await session.client.call(BACKUP_JOB_RESPONSE, {
-    method: "POST",
-    path: "/v1/backup-job",
+async function runJob(session: CtlSession, body: object): Outcome {
+  const started = await session.client.post(
+    BACKUP_JOB_RESPONSE,
+    "/v1/backup-job",
     body,
-    isIdempotent: false,
-    checkCommand: LIST_COMMAND,
-  });
+    { checkCommand: LIST_COMMAND },
+  );
   const name = `Job ${started.id}`;
   const ended = await followWork(session, {
     name,
@@ -62,13 +53,11 @@ async function runJob(session: CtlSession, body: object): Promise<number> {
     },
   });
   if (ended.state === "failed") {
-    throw new CommandFailure(
+    throw commandFailure(
       `${name} has failed on node ${ended.member_id}. ${ended.text}`,
-      EXIT.failure,
     );
   }
-  await printSuccess(session, ended, escapeLine(ended.text));
-  return EXIT.ok;
+  await session.printSuccess(ended, escapeLine(ended.text));
 }
 
 function* summaryLines(
@@ -106,45 +95,6 @@ function* summaryLines(
   }
 }
 
-const LIST: CliCommand = ctlCommand({
-  path: "ctl backup list",
-  summary: "Say what can be restored, and list the base backups",
-  examples: [{
-    line: LIST_COMMAND,
-    does: "See how far back and how near the archive reaches",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const all = await fetchBackups(session);
-    const rows = all.backups.map((
-      one,
-    ) => [
-      one.id,
-      one.parent ? "incr" : "full",
-      formatUtc(one.ended_at_ms),
-      formatRoundedBytes(one.stored_bytes),
-      formatCell(one.name),
-    ]);
-    const table = rows.length === 0 ? [] : [
-      "",
-      ...tableLines(
-        ["BACKUP", "TYPE", "ENDED", "STORED", "NAME"],
-        rows,
-        session.paint,
-      ),
-    ];
-    await printResult(
-      session,
-      session.output === "csv" ? { backups: all.backups } : all,
-      [...summaryLines(all).map((line) => escapeLine(line)), ...table].join(
-        "\n",
-      ),
-    );
-    return EXIT.ok;
-  },
-});
-
 function backupLines(backup: BackupJson): string[] {
   return [
     `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
@@ -166,214 +116,205 @@ function backupLines(backup: BackupJson): string[] {
   ].map((line) => escapeLine(line));
 }
 
-const SHOW: CliCommand = ctlCommand({
-  path: "ctl backup show",
-  summary: "Show one base backup",
-  examples: [{ line: "pgraft ctl backup show", does: "See the newest" }],
-  options: {},
-  args: {
-    backup: optionalArgument(
-      BACKUP_TYPE,
-      "Its ID or name; by default the newest",
-    ),
-  },
-  run: async ({ args }, session) => {
-    const backup = (await fetchBackups(session)).backups.findLast((
-      { id, name },
-    ) => [null, id, name].includes(args.backup));
-    if (!backup) {
-      throw new CommandFailure(
-        `There is no such backup; ${LIST_COMMAND} shows them`,
-        EXIT.failure,
-      );
-    }
-    await printResult(session, backup, backupLines(backup).join("\n"));
-    return EXIT.ok;
-  },
-});
-
-const CREATE: CliCommand = ctlCommand({
-  path: "ctl backup create",
-  summary: "Make a base backup now, on a standby if there is one",
-  about: [
-    "It stores the pages that have changed since the last backup. A named backup expires like any other.",
-  ],
-  examples: [{
-    line: "pgraft ctl backup create before-migration",
-    does: "Make one with a name, and wait for it",
-  }],
-  options: { full: flagOption({ help: "Store all pages" }), ...WAIT_OPTIONS },
-  args: { name: optionalArgument(textType("NAME"), "A name to restore it by") },
-  run: ({ options, args }, session) =>
-    runJob(session, {
-      kind: options.full ? "full" : "incremental",
-      name: args.name,
-    }),
-});
-
-const VERIFY: CliCommand = ctlCommand({
-  path: "ctl backup verify",
-  summary: "Restore on a member as a test, and check every page",
-  examples: [{
-    line: "pgraft ctl backup verify",
-    does: "Prove that the present can be restored",
-  }],
-  options: WAIT_OPTIONS,
-  args: {
-    backup: optionalArgument(
-      BACKUP_TYPE,
-      "Its ID or name; by default the newest with all WAL after it",
-    ),
-  },
-  run: ({ args }, session) =>
-    runJob(session, { kind: "test", backup: args.backup }),
-});
-
-const CANCEL: CliCommand = ctlCommand({
-  path: "ctl backup cancel",
-  summary: "End the backup or test restore that is under way",
-  about: ["It counts as failed, so a scheduled one is tried again."],
-  examples: [{
-    line: "pgraft ctl backup cancel",
-    does: "End it, and remove what it has stored",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const job = await session.client.call(BACKUP_JOB_RESPONSE, {
-      method: "DELETE",
-      path: "/v1/backup-job",
-      isIdempotent: false,
-      checkCommand: LIST_COMMAND,
-    });
-    await printSuccess(session, job, escapeLine(`Job ${job.id} is cancelled`));
-    return EXIT.ok;
-  },
-});
-
-const DELETE: CliCommand = ctlCommand({
-  path: "ctl backup delete",
-  summary: "Delete a base backup before it expires",
-  about: [
-    "It refuses one that another builds on, and the last one from which the present can be restored.",
-  ],
-  examples: [{
-    line: "pgraft ctl backup delete before-migration",
-    does: "Ask, and delete it",
-  }],
-  options: CONFIRM_OPTIONS,
-  args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
-  run: async ({ options, args }, session) => {
-    const { call } = session.client;
-    const { id } = await call(BACKUP_RESPONSE, {
-      method: "DELETE",
-      path: `/v1/backups/${encodeURIComponent(args.backup)}?dry_run=true`,
-      isIdempotent: true,
-      isLocal: true,
-    });
-    if (
-      !await mayProceed(session, options, [
-        `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
-      ])
-    ) return EXIT.ok;
-    const backup = await call(BACKUP_RESPONSE, {
-      method: "DELETE",
-      path: `/v1/backups/${encodeURIComponent(id)}`,
-      isIdempotent: false,
-      checkCommand: LIST_COMMAND,
-    });
-    await printSuccess(session, backup, escapeLine(`Backup ${id} is deleted`));
-    return EXIT.ok;
-  },
-});
-
-const CONFIRM_KEY: CliCommand = ctlCommand({
-  path: "ctl backup key confirm",
-  summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
-  about: ["Only the IDs of its keys are sent."],
-  examples: [{
-    line: CONFIRM_LINE,
-    does: "End the warning of an encrypted archive",
-  }],
-  options: {},
-  args: {
-    file: requiredArgument(textType("FILE"), "Your copy of backup_keys"),
-  },
-  run: async ({ args: { file } }, session) => {
-    const { parseBackupKeys } = await import("../../server/backup/member.ts");
-    const text = new TextDecoder().decode(
-      await readNamedFile(session.io, file),
-    );
-    const key = await session.client.call(BACKUP_KEY_RESPONSE, {
-      method: "PUT",
-      path: "/v1/backup-key/copy",
-      body: { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
-      isIdempotent: true,
-    });
-    await printSuccess(
-      session,
-      key,
-      "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
-    );
-    return EXIT.ok;
-  },
-});
-
-const ROTATE_KEY: CliCommand = ctlCommand({
-  path: "ctl backup key rotate",
-  summary:
-    "Replace the key, so that whoever knew it can't forge or read new backups",
-  examples: [{
-    line: "pgraft ctl backup key rotate",
-    does: "Do so after a machine was removed or lost",
-  }],
-  options: CONFIRM_OPTIONS,
-  args: {},
-  run: async ({ options }, session) => {
-    if (
-      !await mayProceed(session, options, [
-        "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
-        "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
-      ])
-    ) return EXIT.ok;
-    const key = await session.client.call(BACKUP_KEY_RESPONSE, {
-      method: "POST",
-      path: "/v1/backup-key",
-      isIdempotent: false,
-      checkCommand: LIST_COMMAND,
-    });
-    await printSuccess(
-      session,
-      key,
-      escapeLine(
-        `The backup key is now ${key.id}. Copy backup_keys from a data member again, and run pgraft ctl backup key confirm with the copy`,
-      ),
-    );
-    return EXIT.ok;
-  },
-});
-
 /** The commands of backups that call a node. */
-export const BACKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
+export const BACKUP_COMMANDS: readonly CliCommand[] = [
+  {
     path: "ctl backup",
     summary: "Base backups and the WAL archive",
-    examples: [{ line: LIST_COMMAND, does: "See what can be restored" }],
-    options: {},
+    examples: { [LIST_COMMAND]: "See what can be restored" },
+  },
+  ctlCommand({
+    path: "ctl backup list",
+    summary: "Say what can be restored, and list the base backups",
+    examples: {
+      [LIST_COMMAND]: "See how far back and how near the archive reaches",
+    },
+    run: async (_call, session) => {
+      const all = await fetchBackups(session);
+      const rows = all.backups.map((
+        one,
+      ) => [
+        one.id,
+        one.parent ? "incr" : "full",
+        formatUtc(one.ended_at_ms),
+        formatRoundedBytes(one.stored_bytes),
+        formatCell(one.name),
+      ]);
+      const table = rows.length === 0 ? [] : [
+        "",
+        ...tableLines(
+          ["BACKUP", "TYPE", "ENDED", "STORED", "NAME"],
+          rows,
+          session.paint,
+        ),
+      ];
+      await session.print(
+        session.output === "csv" ? { backups: all.backups } : all,
+        [...summaryLines(all).map((line) => escapeLine(line)), ...table],
+      );
+    },
   }),
-  LIST,
-  SHOW,
-  CREATE,
-  VERIFY,
-  CANCEL,
-  DELETE,
-  defineGroup({
+  ctlCommand({
+    path: "ctl backup show",
+    summary: "Show one base backup",
+    examples: { "pgraft ctl backup show": "See the newest" },
+    args: {
+      backup: optionalArgument(
+        BACKUP_TYPE,
+        "Its ID or name; by default the newest",
+      ),
+    },
+    run: async ({ args }, session) => {
+      const backup = (await fetchBackups(session)).backups.findLast((
+        { id, name },
+      ) => [null, id, name].includes(args.backup));
+      if (!backup) {
+        throw commandFailure(
+          `There is no such backup; ${LIST_COMMAND} shows them`,
+        );
+      }
+      await session.print(backup, backupLines(backup));
+    },
+  }),
+  ctlCommand({
+    path: "ctl backup create",
+    summary: "Make a base backup now, on a standby if there is one",
+    about: [
+      "It stores the pages that have changed since the last backup. A named backup expires like any other.",
+    ],
+    examples: {
+      "pgraft ctl backup create before-migration":
+        "Make one with a name, and wait for it",
+    },
+    options: { full: flagOption("Store all pages"), ...WAIT_OPTIONS },
+    args: {
+      name: optionalArgument(textType("NAME"), "A name to restore it by"),
+    },
+    run: ({ options, args }, session) =>
+      runJob(session, {
+        kind: options.full ? "full" : "incremental",
+        name: args.name,
+      }),
+  }),
+  ctlCommand({
+    path: "ctl backup verify",
+    summary: "Restore on a member as a test, and check every page",
+    examples: {
+      "pgraft ctl backup verify": "Prove that the present can be restored",
+    },
+    options: WAIT_OPTIONS,
+    args: {
+      backup: optionalArgument(
+        BACKUP_TYPE,
+        "Its ID or name; by default the newest with all WAL after it",
+      ),
+    },
+    run: ({ args }, session) =>
+      runJob(session, { kind: "test", backup: args.backup }),
+  }),
+  ctlCommand({
+    path: "ctl backup cancel",
+    summary: "End the backup or test restore that is under way",
+    about: ["It counts as failed, so a scheduled one is tried again."],
+    examples: {
+      "pgraft ctl backup cancel": "End it, and remove what it has stored",
+    },
+    run: async (_call, session) => {
+      const job = await session.client.delete(
+        BACKUP_JOB_RESPONSE,
+        "/v1/backup-job",
+        { checkCommand: LIST_COMMAND },
+      );
+      await session.printSuccess(job, escapeLine(`Job ${job.id} is cancelled`));
+    },
+  }),
+  ctlCommand({
+    path: "ctl backup delete",
+    summary: "Delete a base backup before it expires",
+    about: [
+      "It refuses one that another builds on, and the last one from which the present can be restored.",
+    ],
+    examples: {
+      "pgraft ctl backup delete before-migration": "Ask, and delete it",
+    },
+    options: CONFIRM_OPTIONS,
+    args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
+    run: async ({ options, args }, session) => {
+      const { id } = await session.client.delete(
+        BACKUP_RESPONSE,
+        `/v1/backups/${encodeURIComponent(args.backup)}?dry_run=true`,
+        { isIdempotent: true, isLocal: true },
+      );
+      if (
+        !await session.mayProceed(options, [
+          `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
+        ])
+      ) return;
+      const backup = await session.client.delete(
+        BACKUP_RESPONSE,
+        `/v1/backups/${encodeURIComponent(id)}`,
+        { checkCommand: LIST_COMMAND },
+      );
+      await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
+    },
+  }),
+  {
     path: "ctl backup key",
     summary:
       "The keys of backups, which each data member keeps in the file backup_keys in its directory",
-    examples: [{ line: CONFIRM_LINE, does: "Check your copy of that file" }],
-    options: {},
+    examples: { [CONFIRM_LINE]: "Check your copy of that file" },
+  },
+  ctlCommand({
+    path: "ctl backup key confirm",
+    summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
+    about: ["Only the IDs of its keys are sent."],
+    examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
+    args: {
+      file: requiredArgument(textType("FILE"), "Your copy of backup_keys"),
+    },
+    run: async ({ args: { file } }, session) => {
+      const { parseBackupKeys } = await import("../../server/backup/member.ts");
+      const text = await readNamedText(session.io, file);
+      const key = await session.client.put(
+        BACKUP_KEY_RESPONSE,
+        "/v1/backup-key/copy",
+        { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
+        { isIdempotent: true },
+      );
+      await session.printSuccess(
+        key,
+        "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
+      );
+    },
   }),
-  CONFIRM_KEY,
-  ROTATE_KEY,
+  ctlCommand({
+    path: "ctl backup key rotate",
+    summary:
+      "Replace the key, so that whoever knew it can't forge or read new backups",
+    examples: {
+      "pgraft ctl backup key rotate":
+        "Do so after a machine was removed or lost",
+    },
+    options: CONFIRM_OPTIONS,
+    run: async ({ options }, session) => {
+      if (
+        !await session.mayProceed(options, [
+          "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
+          "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
+        ])
+      ) return;
+      const key = await session.client.post(
+        BACKUP_KEY_RESPONSE,
+        "/v1/backup-key",
+        undefined,
+        { checkCommand: LIST_COMMAND },
+      );
+      await session.printSuccess(
+        key,
+        escapeLine(
+          `The backup key is now ${key.id}. Copy backup_keys from a data member again, and run pgraft ctl backup key confirm with the copy`,
+        ),
+      );
+    },
+  }),
 ];

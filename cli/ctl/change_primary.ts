@@ -1,6 +1,5 @@
 import { formatRoundedBytes, messageOf } from "../../base/mod.ts";
 import {
-  CLUSTER_RESPONSE,
   EXPLAIN_RESPONSE,
   type ExplainJson,
   NEW_PRIMARY_RESPONSE,
@@ -15,62 +14,47 @@ import {
   type CliCommand,
   flagOption,
   optionalArgument,
-  type OptionSpec,
-  type OptionValues,
   optionWithDefault,
+  type Outcome,
   requiredArgument,
   secondsType,
   valueOption,
+  type Values,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import { commandFailure, compact, escapeLine, usageFailure } from "../io.ts";
+import { ApiFailure } from "./client.ts";
 import { formatPhases } from "./postgres.ts";
-import { ApiFailure } from "./problem.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import {
+  CONFIRM_OPTIONS,
+  type ConfirmFlags,
   ctlCommand,
   type CtlSession,
   NODE_TYPE,
-  printSuccess,
   resolveNodeNames,
   TARGET_TYPE,
 } from "./session.ts";
 
 /** A node responds within a minute. The rest is a margin for the network. */
-const CHANGE_TIMEOUT_MS = 75_000;
+const CHANGE_TIMEOUT = "75s";
 const HOUR_MS = 3_600_000;
 const HISTORY = "pgraft ctl history";
 
-const TIMEOUT: OptionSpec<number> = optionWithDefault(
+const TIMEOUT = optionWithDefault(
   secondsType("TIME", 1, HOUR_MS),
-  CHANGE_TIMEOUT_MS,
-  {
-    short: "t",
-    help: "How long to wait for the new primary",
-    fallback: "default 75s",
-  },
+  CHANGE_TIMEOUT,
+  "How long to wait for the new primary",
+  { short: "t" },
 );
 
-interface PrimaryChangeRequest {
-  readonly path: string;
-  readonly body: Readonly<Record<string, unknown>>;
-}
-
-/** Reads before the change. This moves a responsive node to the front, where it gets the whole timeout. */
-function readExplain({ client }: CtlSession): Promise<ExplainJson> {
-  return client.get(EXPLAIN_RESPONSE, "/v1/explain");
-}
-
 /** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
-function lossHints(error: unknown): string[] {
-  if (!(error instanceof ApiFailure)) return [];
-  const { missing = [], rules = [] } = error.problem.body;
-  return [
-    ...(missing.length > 0
-      ? [`Not sealed: node ${missing.join(", node ")}`]
-      : []),
+function lossHints(
+  { problem: { body: { missing = [], rules = [] } } }: ApiFailure,
+): string[] {
+  return compact([
+    missing.length > 0 && `Not sealed: node ${missing.join(", node ")}`,
     ...rules.map((rule) => `Would be given up: ${rule}`),
-  ];
+  ]);
 }
 
 /** Describes the change of primary from its history record. */
@@ -78,44 +62,36 @@ function changeLines(answer: NewPrimaryJson): string[] {
   const { record } = answer;
   const phases = formatPhases(record);
   const why = record?.why ?? "";
-  return [
+  return compact([
     `Node ${answer.primary} is the primary in epoch ${answer.epoch}`,
-    ...(phases === "" ? [] : [`Took ${phases}`]),
-    ...(why === "" ? [] : [`Chosen because: ${why}`]),
+    phases !== "" && `Took ${phases}`,
+    why !== "" && `Chosen because: ${why}`,
     ...(record?.gave_up ?? []).map((rule) => `Gave up: ${rule}`),
-  ];
+  ]);
 }
 
 async function changePrimary(
   session: CtlSession,
-  { path, body }: PrimaryChangeRequest,
-): Promise<number> {
+  path: string,
+  body: object,
+): Outcome {
   try {
-    const answer = await session.client.call(NEW_PRIMARY_RESPONSE, {
-      method: "POST",
-      path,
-      body,
-      isIdempotent: false,
+    const answer = await session.client.post(NEW_PRIMARY_RESPONSE, path, body, {
       isLong: true,
       checkCommand: HISTORY,
     });
     if (path === "/v1/switchover" && answer.record?.from === answer.primary) {
-      throw new CommandFailure(
+      throw commandFailure(
         `No standby took over: node ${answer.primary} is the primary again`,
-        EXIT.failure,
-        [`${HISTORY} --json says why`],
+        `${HISTORY} --json says why`,
       );
     }
-    await printSuccess(
-      session,
+    return await session.printSuccess(
       answer,
-      changeLines(answer).map(escapeLine).join("\n"),
+      changeLines(answer).map(escapeLine),
     );
-    return EXIT.ok;
   } catch (error) {
-    const hints = lossHints(error);
-    if (!(error instanceof ApiFailure) || hints.length === 0) throw error;
-    throw error.with(hints);
+    throw error instanceof ApiFailure ? error.with(lossHints(error)) : error;
   }
 }
 
@@ -149,24 +125,23 @@ const TARGET = optionalArgument(
   TARGET_TYPE,
   "The new primary; by default the best standby",
 );
-const CANDIDATE = valueOption(NODE_TYPE, { help: "The same as TARGET" });
+const CANDIDATE = valueOption(NODE_TYPE, "The same as TARGET");
 
 function onlyTarget(
   target: number | null,
   candidate: number | null,
 ): number | null {
   if (target === null || candidate === null) return target ?? candidate;
-  throw new CommandFailure("Give either TARGET or --candidate", EXIT.usage);
+  throw usageFailure("Give either TARGET or --candidate");
 }
 
 async function surveyLines({ client }: CtlSession): Promise<string[]> {
-  const { movable, ending, missing } = await client.call(SURVEY_RESPONSE, {
-    method: "POST",
-    path: "/v1/router/survey",
-    body: {},
-    isIdempotent: true,
-    isLocal: true,
-  });
+  const { movable, ending, missing } = await client.post(
+    SURVEY_RESPONSE,
+    "/v1/router/survey",
+    {},
+    { isIdempotent: true, isLocal: true },
+  );
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end.`,
@@ -178,7 +153,7 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
 /** What a change of primary would empty, and the databases whose sessions would all end. Only a person reads it. */
 export async function moveRiskLines(
   { client }: CtlSession,
-  { yes, dryRun }: { readonly yes: boolean; readonly dryRun: boolean },
+  { yes, dryRun }: ConfirmFlags,
 ): Promise<string[]> {
   if (yes && !dryRun) return [];
   try {
@@ -221,13 +196,13 @@ export async function moveRiskLines(
 
 async function switchOver(
   session: CtlSession,
-  options: OptionValues<typeof SCHEDULE_OPTIONS>,
+  options: Values<typeof SCHEDULE_OPTIONS>,
   target: number | null,
   leader: number | null,
-): Promise<number> {
+): Outcome {
   const atMs = options.at?.(session.io.now()) ?? null;
   // This read also moves a responsive node to the front.
-  const { primary } = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { primary } = await session.client.cluster();
   // The primary may change while the question is open, or before the scheduled time.
   const from = leader ??
     (options.yes && atMs === null ? null : primary?.id ?? null);
@@ -236,7 +211,7 @@ async function switchOver(
     ...from !== null && { from },
   };
   const job = { kind: "switchover", at_ms: atMs, ...body };
-  if (options.dryRun) await checkAction(session, job);
+  if (options.dryRun) await session.checkAction(job);
   const lines = [
     `${target === null ? "The best standby" : `Node ${target}`} takes over${
       primary ? ` from node ${primary.id}` : ""
@@ -246,13 +221,12 @@ async function switchOver(
     ...await moveRiskLines(session, options),
     ...startTimeLines(atMs),
   ];
-  if (!await mayProceed(session, options, lines)) return EXIT.ok;
+  if (!await session.mayProceed(options, lines)) return;
   return atMs === null
-    ? await changePrimary(session, { path: "/v1/switchover", body })
+    ? await changePrimary(session, "/v1/switchover", body)
     : await submitJob(session, job, options.wait);
 }
 
-/** `pgraft ctl switchover`. */
 export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
   aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
@@ -265,16 +239,14 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "minute for the end.",
     "A scheduled switchover fails if another node has become the primary by then.",
   ],
-  examples: [
-    { line: "pgraft ctl switchover", does: "Let the best standby take over" },
-    { line: "pgraft ctl switchover node2", does: "Let node2 take over" },
-    { line: "pgraft ctl switchover node2 --at 03:00", does: "Do it tonight" },
-  ],
+  examples: {
+    "pgraft ctl switchover": "Let the best standby take over",
+    "pgraft ctl switchover node2": "Let node2 take over",
+    "pgraft ctl switchover node2 --at 03:00": "Do it tonight",
+  },
   options: {
     candidate: CANDIDATE,
-    leader: valueOption(NODE_TYPE, {
-      help: "Refuse unless this node is the primary",
-    }),
+    leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
     ...SCHEDULE_OPTIONS,
     timeout: TIMEOUT,
   },
@@ -289,7 +261,6 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   },
 });
 
-/** `pgraft ctl demote`. */
 export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   path: "ctl demote",
   aliases: ["ctl cluster demote"],
@@ -297,14 +268,13 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   about: [
     "It fails if another node is the primary. So two operators who run it cause one switchover.",
   ],
-  examples: [{ line: "pgraft ctl demote node1", does: "Make node1 a standby" }],
+  examples: { "pgraft ctl demote node1": "Make node1 a standby" },
   options: { ...SCHEDULE_OPTIONS, timeout: TIMEOUT },
   args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
   run: ({ options, args: { from } }, session) =>
     switchOver(session, options, null, from),
 });
 
-/** `pgraft ctl failover`. */
 export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl failover",
   aliases: ["ctl cluster failover"],
@@ -315,23 +285,16 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
     "the history. Try pgraft ctl switchover first.",
   ],
-  examples: [
-    { line: "pgraft ctl failover", does: "Let the best standby take over" },
-    {
-      line: "pgraft ctl failover 2 --yes",
-      does: "Let node 2 take over, without confirmation",
-    },
-    {
-      line: "pgraft ctl failover 3 --allow-data-loss",
-      does:
-        "Go on with node 3 alone, though the others may hold commits that it lacks",
-    },
-  ],
+  examples: {
+    "pgraft ctl failover": "Let the best standby take over",
+    "pgraft ctl failover 2 --yes": "Let node 2 take over, without confirmation",
+    "pgraft ctl failover 3 --allow-data-loss":
+      "Go on with node 3 alone, though the others may hold commits that it lacks",
+  },
   options: {
-    allowDataLoss: flagOption({
-      help:
-        "Accept the loss of commits that no reachable node is known to hold",
-    }),
+    allowDataLoss: flagOption(
+      "Accept the loss of commits that no reachable node is known to hold",
+    ),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
     timeout: TIMEOUT,
@@ -341,15 +304,16 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const { candidate } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
     const { allowDataLoss, dryRun } = options;
-    const explained = await readExplain(session);
+    // Reading first moves a responsive node to the front, where it gets the whole timeout.
+    const explained = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
     const body = {
-      ...(target === null ? {} : { target }),
-      ...(allowDataLoss ? { allow_data_loss: true } : {}),
+      ...target !== null && { target },
+      ...allowDataLoss && { allow_data_loss: true },
     };
-    if (dryRun) await checkAction(session, { kind: "failover", ...body });
+    if (dryRun) await session.checkAction({ kind: "failover", ...body });
     if (
-      !await mayProceed(session, options, warnings(explained, allowDataLoss))
-    ) return EXIT.ok;
-    return await changePrimary(session, { path: "/v1/failover", body });
+      !await session.mayProceed(options, warnings(explained, allowDataLoss))
+    ) return;
+    return await changePrimary(session, "/v1/failover", body);
   },
 });

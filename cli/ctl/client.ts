@@ -12,16 +12,19 @@ import {
   tlsErrorCodeOf,
   withDeadline,
 } from "../../base/mod.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
-import { CommandFailure, EXIT, readBounded } from "../io.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
 import {
-  coversEarlierAttempts,
-  isRetryableProblem,
-  mayHaveHappened,
-  type ProblemResponse,
-  readProblem,
-  toApiFailure,
-} from "./problem.ts";
+  type JsonOf,
+  PROBLEM_RESPONSE,
+} from "../../server/platform/http/schemas.ts";
+import {
+  CommandFailure,
+  commandFailure,
+  compact,
+  EXIT,
+  type FailureKind,
+  readBounded,
+} from "../io.ts";
 
 /** The pause between two rounds over all addresses. */
 const RETRY_PAUSE = { firstMs: 50, maxMs: 1000 };
@@ -33,153 +36,42 @@ const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 const RESPONSE_MARGIN_MS = 250;
 const RESPONSE_MARGIN_SHARE = 1 / 4;
 
-/** The client's TLS certificates and key, as PEM. */
-export interface ClientTls {
-  /** Certificate authorities to trust beside the system's. */
-  readonly caCerts: readonly string[];
-  /** The client certificate, for an API that requires one. */
-  readonly identity: { readonly cert: string; readonly key: string } | null;
-}
+/** The codes that mean the request had no effect, so any request can be retried. */
+const NOTHING_HAPPENED: ReadonlySet<string> = new Set([
+  "not_leader",
+  "no_quorum",
+  "busy",
+]);
 
-/** The API endpoint of a node. */
-export interface ApiEndpoint {
-  /** The name in messages: `host:port`, or the path of a socket. */
-  readonly name: string;
-  /** `http://host:port`. */
-  readonly origin: string;
-  /** The path of the Unix socket; null for TCP. */
-  readonly socket: string | null;
-}
+/** The codes that leave the outcome unknown, so only an idempotent request can be retried. */
+const UNCERTAIN: ReadonlySet<string> = new Set(["outcome_unknown", "stopping"]);
 
-/** Options of {@linkcode createCtlClient}. */
-interface CtlClientOptions {
-  /** The nodes, in the order in which they are tried. */
-  readonly endpoints: readonly ApiEndpoint[];
-  /** The token, or null for none. */
-  readonly token: string | null;
-  /** The cluster that the nodes must belong to. */
-  readonly clusterName?: string | null;
-  readonly tls: ClientTls;
-  /** The timeout of a call, including all retries. */
-  readonly timeoutMs: number;
-  /** A lower timeout for idempotent calls that are not long, where `timeoutMs` is meant for long work. */
-  readonly shortTimeoutMs?: number;
-  /** Ends all calls. */
-  readonly signal: AbortSignal;
-  /** Called before the first retry of a call. */
-  readonly onRetry: (why: string) => Promise<void>;
-}
+const EXIT_CODES: ReadonlyMap<string, number> = new Map([
+  ["not_leader", EXIT.noLeader],
+  ["no_quorum", EXIT.noLeader],
+  ["outcome_unknown", EXIT.unknown],
+]);
 
-/** An HTTP client for the nodes' API. */
-export interface CtlClient {
-  /** Each node's share of the timeout of a call. */
-  readonly nodeTimeoutMs: number;
-  /** Whether the nodes are reached by Unix sockets, and so run on this machine. */
-  readonly isLocal: boolean;
-  /**
-   * Tries the nodes in order until one responds.
-   *
-   * @throws {CommandFailure} When no node responds in time, a node refuses the request, or the response does not fit
-   * the schema.
-   */
-  call<S extends v.GenericSchema>(
-    schema: S,
-    request: ApiRequest,
-  ): Promise<JsonOf<S>>;
-  /** Like `call`, for a plain GET request. */
-  get<S extends v.GenericSchema>(schema: S, path: string): Promise<JsonOf<S>>;
-  /** Closes the connections. */
-  close(): void;
-}
+const KINDS: ReadonlyMap<string, FailureKind> = new Map([
+  ["not_found", "not_found"],
+  ["unauthorized", "denied"],
+  ["forbidden", "denied"],
+]);
 
-/** An endpoint with its HTTP client. */
-interface EndpointClient extends ApiEndpoint {
-  readonly http: Deno.HttpClient;
-}
-
-interface ClientState {
-  readonly options: CtlClientOptions;
-  /** The node that answered last comes first. */
-  endpoints: readonly EndpointClient[];
-}
-
-interface CallState {
-  readonly request: ApiRequest;
-  readonly headers: Readonly<Record<string, string>>;
-  readonly deadlineMs: number;
-  /** No attempt starts with less time left than this, because a definite response would arrive too late. */
-  readonly leastMs: number;
-  /** The last outcome of each node, by endpoint name. */
-  readonly outcomes: Map<string, AttemptOutcome>;
-  isUncertain: boolean;
-}
-
-function headersFor(
-  { token, clusterName }: CtlClientOptions,
-  { method, headers = {}, isStream = false }: ApiRequest,
-): Record<string, string> {
-  const id = crypto.randomUUID();
-  return {
-    accept: isStream ? "text/event-stream" : "application/json",
-    ...headers,
-    ...clusterName
-      ? { "x-pgraft-cluster": encodeURIComponent(clusterName) }
-      : {},
-    ...(token === null ? {} : { authorization: `Bearer ${token}` }),
-    ...(method === "GET" ? {} : {
-      "content-type": "application/json",
-      // All retries use the same key, so that the change is applied once.
-      "idempotency-key": id,
-      // Identifies the request in the nodes' logs.
-      "x-request-id": id,
-    }),
-  };
-}
-
-function timeoutOf(
-  { timeoutMs, shortTimeoutMs = Infinity }: CtlClientOptions,
-  { isIdempotent, isLong }: ApiRequest,
-): number {
-  return isIdempotent && !isLong
-    ? Math.min(timeoutMs, shortTimeoutMs)
-    : timeoutMs;
-}
-
-function mayRetry(
-  outcome: AttemptOutcome,
-  { isIdempotent }: ApiRequest,
-): boolean {
-  switch (outcome.kind) {
-    case "unreachable":
-      return true;
-    case "problem":
-      return isRetryableProblem(outcome.problem, isIdempotent);
-    case "broken":
-    case "timeout":
-      return isIdempotent;
-    case "answer":
-    case "interrupted":
-      return false;
-  }
-}
-
-function isOutcomeUnknown(outcome: AttemptOutcome): boolean {
-  return outcome.kind === "problem"
-    ? mayHaveHappened(outcome.problem)
-    : outcome.kind !== "unreachable";
-}
-
-function describeOutcome(outcome: AttemptOutcome): string {
-  switch (outcome.kind) {
-    case "unreachable":
-    case "broken":
-      return outcome.reason;
-    case "problem":
-      return outcome.problem.detail;
-    default:
-      return "no answer in time";
-  }
-}
+const ADVICE: ReadonlyMap<string, string> = new Map([
+  [
+    "unauthorized",
+    "Name the file of a token with --token-file or PGRAFT_TOKEN_FILE, or run this on the node itself without --api",
+  ],
+  ["forbidden", "Use a token with that right, or the node's own socket"],
+  ["busy", "Try again in a moment"],
+  ["not_leader", "pgraft ctl status shows which members are there"],
+  ["no_quorum", "pgraft ctl status shows which members are there"],
+  [
+    "outcome_unknown",
+    "The change may have been applied: check before you retry",
+  ],
+]);
 
 /** Hints for a user who cannot connect to the Unix socket. */
 const SOCKET_ADVICE: readonly string[] = [
@@ -188,184 +80,244 @@ const SOCKET_ADVICE: readonly string[] = [
   "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
 
-function unreachableFailure(callState: CallState): CommandFailure {
-  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
-    `${endpoint} (${describeOutcome(outcome)})`
-  );
-  return new CommandFailure(
-    `No node could be reached at ${endpoints.join(", ")}`,
-    EXIT.failure,
-    [...callState.outcomes.keys()].some((endpoint) => endpoint.startsWith("/"))
-      ? SOCKET_ADVICE
-      : [
-        "Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API",
-      ],
-    "unreachable",
-  );
+/** Explanations of Deno's TLS handshake errors. These errors occur before the request is sent. */
+const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
+  unknown_issuer: "its certificate is not signed by an authority of --ca-file",
+  expired: "its certificate has expired",
+  wrong_name: "its certificate is for another name than the address given",
+  client_certificate_required:
+    "it asks for a certificate; give --cert-file and --key-file",
+  not_tls: "it does not speak TLS; ask http://",
+  unexpected_tls: "it speaks HTTPS; give --ca-file, or ask https://",
+};
+
+/** An error can also come from a proxy, so no field is required. */
+const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);
+type ProblemBody = v.InferOutput<typeof PROBLEM_BODY>;
+
+/** An error response of the API. */
+interface ProblemResponse {
+  readonly status: number;
+  /** The API's error code; empty if the response came from a proxy, not from a node. */
+  readonly code: string;
+  readonly detail: string;
+  readonly body: ProblemBody;
 }
 
-/** Chooses the error to report. One node's error response is more useful than another node's timeout. */
-function failureFor(caller: ClientState, callState: CallState): CommandFailure {
-  const { request, outcomes } = callState;
-  const isRead = request.method === "GET";
-  if (callState.isUncertain && !isRead) return uncertainFailure(callState);
-  for (const [endpoint, outcome] of outcomes) {
-    if (outcome.kind !== "problem") continue;
-    return toApiFailure(outcome.problem, endpoint);
+export function readProblem(status: number, json: unknown): ProblemResponse {
+  const body: ProblemBody = v.is(PROBLEM_BODY, json) ? json : {};
+  const detail = body.detail ?? body.title ??
+    `The response had status ${status} and no details`;
+  return {
+    status,
+    code: typeof body.code === "string" ? body.code : "",
+    detail,
+    body,
+  };
+}
+
+/** Thrown when a node refuses a request. A command that expects the refusal catches it. */
+export class ApiFailure extends CommandFailure {
+  readonly #address: string;
+  readonly #more: readonly string[];
+
+  constructor(
+    readonly problem: ProblemResponse,
+    address: string,
+    more: readonly string[] = [],
+  ) {
+    const { status, code, detail, body } = problem;
+    const hints = compact([
+      "current" in body && `Current value: ${JSON.stringify(body.current)}`,
+      ...more,
+      body.leader &&
+      `Node ${body.leader.id} leads; try --api ${body.leader.api}`,
+      ADVICE.get(code),
+      `Reported by ${address}${
+        body.request_id ? `, request ${body.request_id}` : ""
+      }`,
+    ]);
+    super(
+      `${detail} (${code || status})`,
+      EXIT_CODES.get(code) ?? EXIT.failure,
+      hints,
+      KINDS.get(code),
+    );
+    this.#address = address;
+    this.#more = more;
   }
-  const states = [...outcomes.values()];
-  if (states.every(({ kind }) => kind === "unreachable")) {
-    return unreachableFailure(callState);
-  }
-  return timeoutFailure(caller, callState);
-}
 
-function timeoutFailure(
-  caller: ClientState,
-  callState: CallState,
-): CommandFailure {
-  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
-    `${endpoint}: ${describeOutcome(outcome)}`
-  );
-  const limit = formatDuration(timeoutOf(caller.options, callState.request));
-  const isBroken = [...callState.outcomes.values()]
-    .every(({ kind }) => kind === "broken" || kind === "unreachable");
-  return new CommandFailure(
-    `No node answered within ${limit}`,
-    isBroken ? EXIT.failure : EXIT.unknown,
-    [...endpoints, "Allow more with --timeout"],
-  );
-}
-
-function uncertainFailure(callState: CallState): CommandFailure {
-  const endpoints = [...callState.outcomes].map(([endpoint, outcome]) =>
-    `${endpoint}: ${describeOutcome(outcome)}`
-  );
-  return new CommandFailure(
-    "No node gave a definite response, so it is not known whether this happened",
-    EXIT.unknown,
-    [...endpoints, checkHint(callState.request), ...changeHints(callState)],
-  );
-}
-
-/** Returns the hint on how to find out the outcome of a change. Reads and local requests have none. */
-function changeHints({ request, headers }: CallState): string[] {
-  if (request.method === "GET" || request.isLocal) return [];
-  const command = `pgraft ctl change ${headers["idempotency-key"]}`;
-  return [
-    `Whether it happened: ${command} (--cancel prevents it from happening later)`,
-  ];
-}
-
-function checkHint({ checkCommand }: ApiRequest): string {
-  const look = "Check the result before you retry";
-  return checkCommand === undefined ? look : `${look}: ${checkCommand}`;
-}
-
-function interruption(callState: CallState): CommandFailure {
-  const { request } = callState;
-  const isRead = request.method === "GET";
-  return new CommandFailure(
-    isRead ? "Interrupted" : "Interrupted; the change may have been applied",
-    EXIT.interrupted,
-    [
-      ...(request.checkCommand === undefined ? [] : [checkHint(request)]),
-      ...changeHints(callState),
-    ],
-  );
-}
-
-/** Tries each node once. Returns null if no node gave a final result. */
-async function tryEachNode(
-  caller: ClientState,
-  callState: CallState,
-): Promise<{ readonly body: unknown } | null> {
-  const { request, headers, outcomes } = callState;
-  const { endpoints, options: { signal } } = caller;
-  for (const [at, endpoint] of endpoints.entries()) {
-    const { name, origin, http } = endpoint;
-    const leftMs = callState.deadlineMs - performance.now();
-    if (leftMs <= callState.leastMs) return null;
-    // If such a request may have been applied, no other node is tried. So the first gets all the time.
-    const isOnly = request.isLong || !request.isIdempotent;
-    const limitMs = isOnly ? leftMs : leftMs / (endpoints.length - at);
-    const attempt = { origin, http, headers, limitMs, signal };
-    const outcome = await sendOnce(attempt, request);
-    if (outcome.kind === "answer") {
-      caller.endpoints = [
-        endpoint,
-        ...endpoints.filter((one) => one !== endpoint),
-      ];
-      return { body: outcome.body };
-    }
-    if (outcome.kind === "interrupted") throw interruption(callState);
-    // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
-    const isSilence = outcome.kind === "timeout" && request.method === "GET";
-    if (!isSilence || !outcomes.has(name)) outcomes.set(name, outcome);
-    const wasUncertain = callState.isUncertain && request.method !== "GET";
-    callState.isUncertain ||= isOutcomeUnknown(outcome);
-    if (mayRetry(outcome, request)) continue;
-    if (outcome.kind !== "problem") throw failureFor(caller, callState);
-    if (wasUncertain && !coversEarlierAttempts(outcome.problem)) {
-      throw uncertainFailure(callState);
-    }
-    const failure = toApiFailure(outcome.problem, name);
-    throw isOutcomeUnknown(outcome)
-      ? failure.with(changeHints(callState))
-      : failure;
-  }
-  return null;
-}
-
-/** Validates a successful response. A change with an unreadable response must not look like a refused one. */
-function validate<S extends v.GenericSchema>(
-  schema: S,
-  body: unknown,
-  callState: CallState,
-): JsonOf<S> {
-  const { method, path } = callState.request;
-  try {
-    return validateResponse(schema, body, `The response to ${method} ${path}`);
-  } catch (error) {
-    if (method === "GET") throw error;
-    throw new CommandFailure(messageOf(error), EXIT.unknown, [
-      checkHint(callState.request),
-      ...changeHints(callState),
+  /** Adds hints. */
+  with(hints: readonly string[]): ApiFailure {
+    return new ApiFailure(this.problem, this.#address, [
+      ...this.#more,
+      ...hints,
     ]);
   }
 }
 
-async function call<S extends v.GenericSchema>(
-  caller: ClientState,
-  schema: S,
-  request: ApiRequest,
-): Promise<JsonOf<S>> {
-  const { signal, onRetry } = caller.options;
-  const timeoutMs = timeoutOf(caller.options, request);
-  const callState: CallState = {
-    request,
-    headers: headersFor(caller.options, request),
-    deadlineMs: performance.now() + timeoutMs,
-    leastMs: request.method === "GET" ? 0 : responseMarginMs(timeoutMs),
-    outcomes: new Map(),
-    isUncertain: false,
+/** The address of a node's API. */
+export type ApiAddress =
+  | { readonly hostPort: string; readonly scheme: string | null }
+  | { readonly socket: string };
+
+export interface ClientOptions {
+  /** The nodes, in the order in which they are tried. */
+  readonly addresses: readonly ApiAddress[];
+  readonly token: string | null;
+  /** The cluster that the nodes must belong to. */
+  readonly clusterName: string | null;
+  /** Further authorities and a client certificate, as PEM. With any of them, HTTPS is the default. */
+  readonly tls: {
+    readonly caCerts?: string[];
+    readonly cert?: string;
+    readonly key?: string;
   };
-  for (let round = 1;; round++) {
-    const answer = await tryEachNode(caller, callState);
-    if (answer !== null) return validate(schema, answer.body, callState);
-    const outcomes = [...callState.outcomes.values()];
-    const isNobody = outcomes.every(({ kind }) => kind === "unreachable");
-    const leftMs = callState.deadlineMs - performance.now();
-    if (isNobody || leftMs <= callState.leastMs) {
-      throw failureFor(caller, callState);
+  /** The timeout of a call, including all retries. */
+  readonly timeoutMs: number;
+  /** A lower timeout for idempotent calls that are not long, where `timeoutMs` is meant for long work. */
+  readonly shortTimeoutMs: number;
+  /** Ends all calls. */
+  readonly signal: AbortSignal;
+  /** Called before the first retry of a call. */
+  readonly onRetry: (why: string) => Promise<void>;
+}
+
+interface Endpoint {
+  /** The name in messages: `host:port`, or the path of a socket. */
+  readonly name: string;
+  readonly origin: string;
+  readonly http: Deno.HttpClient;
+}
+
+/** How a request may be sent, and what the user is told if its outcome is unknown. */
+interface CallOptions {
+  /** Whether a retry is safe: by default only for reads. Writes that their idempotency key deduplicates may set it. */
+  readonly isIdempotent?: boolean;
+  /** Whether the request is long-running. The node that responded last then gets the whole timeout. */
+  readonly isLong?: boolean;
+  /** Whether the request affects only the contacted node, so that no other node knows its outcome. */
+  readonly isLocal?: boolean;
+  /** Whether to return the response body as a stream. */
+  readonly isStream?: boolean;
+  readonly headers?: Readonly<Record<string, string>>;
+  /** The command that shows whether the change was applied. */
+  readonly checkCommand?: string;
+}
+
+interface ApiRequest extends CallOptions {
+  readonly method: "GET" | "POST" | "PUT" | "DELETE";
+  /** From `/v1` on, with its query. */
+  readonly path: string;
+  readonly body?: unknown;
+}
+
+/**
+ * An HTTP client for the nodes' API. A call tries the nodes in order until one responds. It throws a
+ * {@linkcode CommandFailure} if none does in time, a node refuses, or the response does not fit the schema.
+ */
+export class CtlClient implements Disposable {
+  /** Each node's share of the timeout of a call. */
+  readonly nodeTimeoutMs: number;
+  /** Whether the nodes are reached by Unix sockets, and so run on this machine. */
+  readonly isLocal: boolean;
+  readonly #options: ClientOptions;
+  readonly #held = new DisposableStack();
+  /** The node that answered last comes first. */
+  readonly #endpoints: Endpoint[];
+
+  constructor(options: ClientOptions) {
+    const { addresses, timeoutMs } = options;
+    this.#options = options;
+    const byName = new Map(
+      addresses.map((one) => this.#connect(one)).map((one) => [one.name, one]),
+    );
+    this.#endpoints = [...byName.values()];
+    this.nodeTimeoutMs = timeoutMs / byName.size;
+    this.isLocal = addresses.every((one) => "socket" in one);
+  }
+
+  #connect(address: ApiAddress): Endpoint {
+    const { tls } = this.#options;
+    const open = (more?: Deno.CreateHttpClientOptions): Deno.HttpClient =>
+      // Over HTTP/2 the platform's client stalls for 40 ms in bodies over 1 KiB.
+      this.#held.use(Deno.createHttpClient({ http2: false, ...tls, ...more }));
+    if ("socket" in address) {
+      const { path } = this.#held.use(openShortPath(address.socket));
+      return {
+        name: address.socket,
+        origin: "http://localhost",
+        http: open({ proxy: { transport: "unix", path } }),
+      };
     }
-    const why = outcomes.find(({ kind }) => kind !== "unreachable");
-    if (round === 1 && why !== undefined) {
-      await onRetry(describeOutcome(why));
-    }
-    const pauseMs = backoffMs(round, RETRY_PAUSE);
-    await pause(systemClock(), Math.min(pauseMs, leftMs), signal);
-    if (signal.aborted) throw interruption(callState);
+    const scheme = address.scheme ??
+      (Object.keys(tls).length > 0 ? "https" : "http");
+    return {
+      name: address.hostPort,
+      origin: `${scheme}://${address.hostPort}`,
+      http: open(),
+    };
+  }
+
+  async call<S extends v.GenericSchema>(
+    schema: S,
+    request: ApiRequest,
+  ): Promise<JsonOf<S>> {
+    return await new Call(this.#options, this.#endpoints, request).run(schema);
+  }
+
+  get<S extends v.GenericSchema>(
+    schema: S,
+    path: string,
+    options?: CallOptions,
+  ): Promise<JsonOf<S>> {
+    return this.call(schema, {
+      method: "GET",
+      path,
+      isIdempotent: true,
+      ...options,
+    });
+  }
+
+  post<S extends v.GenericSchema>(
+    schema: S,
+    path: string,
+    body: unknown = {},
+    options?: CallOptions,
+  ): Promise<JsonOf<S>> {
+    return this.call(schema, { method: "POST", path, body, ...options });
+  }
+
+  put<S extends v.GenericSchema>(
+    schema: S,
+    path: string,
+    body: unknown,
+    options?: CallOptions,
+  ): Promise<JsonOf<S>> {
+    return this.call(schema, { method: "PUT", path, body, ...options });
+  }
+
+  delete<S extends v.GenericSchema>(
+    schema: S,
+    path: string,
+    options?: CallOptions,
+  ): Promise<JsonOf<S>> {
+    return this.call(schema, { method: "DELETE", path, ...options });
+  }
+
+  /** Returns the body of a response while it still arrives. */
+  async stream(path: string, headers = {}): Promise<ReadableStream> {
+    const body = await this.get(v.unknown(), path, { isStream: true, headers });
+    if (body instanceof ReadableStream) return body;
+    throw commandFailure("The node answered with no stream");
+  }
+
+  cluster(): Promise<ClusterJson> {
+    return this.get(CLUSTER_RESPONSE, "/v1/cluster");
+  }
+
+  [Symbol.dispose](): void {
+    this.#held.dispose();
   }
 }
 
@@ -382,91 +334,269 @@ function openShortPath(socket: string): SocketPath {
   }
 }
 
-/**
- * Makes a client.
- *
- * @param options The endpoints, credentials and timeout.
- * @returns The client. The caller must close it.
- */
-export function createCtlClient(options: CtlClientOptions): CtlClient {
-  const { endpoints, tls: { caCerts, identity }, timeoutMs } = options;
-  const common = {
-    // Over HTTP/2 the platform's client stalls for 40 ms in bodies over 1 KiB.
-    http2: false,
-    caCerts: [...caCerts],
-    ...(identity ?? {}),
+/** Why an attempt gave no result. */
+type Miss =
+  | {
+    readonly kind: "problem";
+    readonly reason: string;
+    readonly problem: ProblemResponse;
+  }
+  /** An unreachable node got no request. With a broken connection or an unreadable response, it may have. */
+  | {
+    readonly kind: "unreachable" | "broken" | "timeout";
+    readonly reason: string;
   };
-  const overTcp = Deno.createHttpClient(common);
-  const held: Disposable[] = [overTcp];
-  const lines = endpoints.map((endpoint): EndpointClient => {
-    if (endpoint.socket === null) return { ...endpoint, http: overTcp };
-    const short = openShortPath(endpoint.socket);
-    const http = Deno.createHttpClient({
-      ...common,
-      proxy: { transport: "unix", path: short.path },
-    });
-    held.push(http, short);
-    return { ...endpoint, http };
-  });
-  const caller: ClientState = { options, endpoints: lines };
-  return {
-    nodeTimeoutMs: timeoutMs / endpoints.length,
-    isLocal: endpoints.every(({ socket }) => socket !== null),
-    call: (schema, request) => call(caller, schema, request),
-    get: (schema, path) =>
-      call(caller, schema, { method: "GET", path, isIdempotent: true }),
-    close: () => held.forEach((one) => one[Symbol.dispose]()),
-  };
+
+type AttemptOutcome = Miss | {
+  readonly kind: "answer";
+  readonly body: unknown;
+};
+
+/** Whether a request may have been applied although the attempt failed. */
+function mayHaveHappened(miss: Miss): boolean {
+  if (miss.kind !== "problem") return miss.kind !== "unreachable";
+  const { code, status } = miss.problem;
+  return code === "" ? status >= 500 : UNCERTAIN.has(code);
 }
 
-/** A request to a node's API. */
-interface ApiRequest {
-  readonly method: "GET" | "POST" | "PUT" | "DELETE";
-  /** From `/v1` on, with its query. */
-  readonly path: string;
-  readonly body?: unknown;
-  /** Whether a retry is safe: true for reads, and for writes that are deduplicated by their idempotency key. */
-  readonly isIdempotent: boolean;
-  /** Whether the request is long-running. The node that responded last then gets the whole timeout. */
-  readonly isLong?: boolean;
-  /** Whether the request affects only the contacted node, so that no other node knows its outcome. */
-  readonly isLocal?: boolean;
-  /** Further headers. */
-  readonly headers?: Readonly<Record<string, string>>;
-  /** Whether to return the response body as a stream. */
-  readonly isStream?: boolean;
-  /** The command, if any, that shows whether the change was applied. */
-  readonly checkCommand?: string;
+function mayRetry(miss: Miss, { isIdempotent = false }: ApiRequest): boolean {
+  if (mayHaveHappened(miss)) return isIdempotent;
+  return miss.kind !== "problem" || NOTHING_HAPPENED.has(miss.problem.code);
 }
 
-/** How one attempt ended. */
-type AttemptOutcome =
-  | { readonly kind: "answer"; readonly body: unknown }
-  | { readonly kind: "problem"; readonly problem: ProblemResponse }
-  /** No connection was established, so the request had no effect. */
-  | { readonly kind: "unreachable"; readonly reason: string }
-  /** The connection broke, or the response was unreadable. */
-  | { readonly kind: "broken"; readonly reason: string }
-  | { readonly kind: "timeout" }
-  | { readonly kind: "interrupted" };
-
-/**
- * Returns the part of a timeout that is reserved for the response.
- *
- * @param limitMs The whole timeout.
- */
+/** The part of a timeout that is reserved for the response. */
 function responseMarginMs(limitMs: number): number {
   return Math.min(RESPONSE_MARGIN_MS, limitMs * RESPONSE_MARGIN_SHARE);
 }
 
-/** Where and how to send a request. */
-interface RequestAttempt {
-  /** `http://host:port`. */
-  readonly origin: string;
-  readonly http: Deno.HttpClient;
-  readonly headers: Readonly<Record<string, string>>;
-  readonly limitMs: number;
-  readonly signal: AbortSignal;
+/** One request, with all its attempts. */
+class Call {
+  readonly #options: ClientOptions;
+  readonly #endpoints: Endpoint[];
+  readonly #request: ApiRequest;
+  readonly #isChange: boolean;
+  readonly #timeoutMs: number;
+  readonly #deadlineMs: number;
+  /** All retries use the same idempotency key, so that a change is applied once. */
+  readonly #id = crypto.randomUUID();
+  /** The last miss of each node, by its name. */
+  readonly #misses = new Map<string, Miss>();
+  /** Whether an attempt of a change may have been applied. */
+  #isUncertain = false;
+
+  /** Moves the endpoint that answers to the front of `endpoints`. */
+  constructor(
+    options: ClientOptions,
+    endpoints: Endpoint[],
+    request: ApiRequest,
+  ) {
+    const { timeoutMs, shortTimeoutMs } = options;
+    this.#options = options;
+    this.#endpoints = endpoints;
+    this.#request = request;
+    this.#isChange = request.method !== "GET";
+    this.#timeoutMs = request.isIdempotent && !request.isLong
+      ? Math.min(timeoutMs, shortTimeoutMs)
+      : timeoutMs;
+    this.#deadlineMs = performance.now() + this.#timeoutMs;
+  }
+
+  async run<S extends v.GenericSchema>(schema: S): Promise<JsonOf<S>> {
+    const { signal, onRetry } = this.#options;
+    for (let round = 1;; round++) {
+      const answer = await this.#tryEachNode();
+      if (answer !== null) return this.#validate(schema, answer.body);
+      const reached = this.#misses.values().find(({ kind }) =>
+        kind !== "unreachable"
+      );
+      const leftMs = this.#leftMs();
+      if (!reached || leftMs === null) throw this.#failure();
+      if (round === 1) await onRetry(reached.reason);
+      await pause(
+        systemClock(),
+        Math.min(backoffMs(round, RETRY_PAUSE), leftMs),
+        signal,
+      );
+      if (signal.aborted) throw this.#interruption();
+    }
+  }
+
+  /** Null if no attempt may start any more. For a change, a definite response would arrive too late. */
+  #leftMs(): number | null {
+    const leftMs = this.#deadlineMs - performance.now();
+    return leftMs > (this.#isChange ? responseMarginMs(this.#timeoutMs) : 0)
+      ? leftMs
+      : null;
+  }
+
+  /** Returns null if no node gave a final result. */
+  async #tryEachNode(): Promise<{ readonly body: unknown } | null> {
+    const request = this.#request;
+    const endpoints = [...this.#endpoints];
+    for (const [at, endpoint] of endpoints.entries()) {
+      const { name } = endpoint;
+      const leftMs = this.#leftMs();
+      if (leftMs === null) return null;
+      // If such a request may have been applied, no other node is tried. So the first gets all the time.
+      const isOnly = request.isLong || !request.isIdempotent;
+      const outcome = await this.#attempt(
+        endpoint,
+        isOnly ? leftMs : leftMs / (endpoints.length - at),
+      );
+      if (outcome.kind === "answer") {
+        this.#endpoints.sort((a, b) =>
+          Number(b === endpoint) - Number(a === endpoint)
+        );
+        return outcome;
+      }
+      // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
+      if (
+        this.#isChange || outcome.kind !== "timeout" || !this.#misses.has(name)
+      ) this.#misses.set(name, outcome);
+      const wasUncertain = this.#isUncertain;
+      this.#isUncertain ||= this.#isChange && mayHaveHappened(outcome);
+      if (mayRetry(outcome, request)) continue;
+      // The state machine checks a precondition after it has looked up the idempotency key, so that refusal covers the
+      // earlier attempts too. Any other refusal can come before the lookup.
+      if (
+        outcome.kind !== "problem" ||
+        wasUncertain && outcome.problem.code !== "precondition_failed"
+      ) throw this.#failure();
+      throw new ApiFailure(
+        outcome.problem,
+        name,
+        mayHaveHappened(outcome) ? this.#changeHints() : [],
+      );
+    }
+    return null;
+  }
+
+  #attempt(
+    { origin, http }: Endpoint,
+    limitMs: number,
+  ): Promise<AttemptOutcome> {
+    const { token, clusterName, signal: interrupt } = this.#options;
+    const { method, path, body, isStream } = this.#request;
+    const headers = {
+      accept: isStream ? "text/event-stream" : "application/json",
+      ...this.#request.headers,
+      ...clusterName && { "x-pgraft-cluster": encodeURIComponent(clusterName) },
+      ...token && { authorization: `Bearer ${token}` },
+      ...this.#isChange && {
+        "content-type": "application/json",
+        "idempotency-key": this.#id,
+        // Identifies the request in the nodes' logs.
+        "x-request-id": this.#id,
+        [TIMEOUT_HEADER]: String(
+          Math.floor(limitMs - responseMarginMs(limitMs)),
+        ),
+      },
+    };
+    return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
+      try {
+        const response = await fetch(origin + path, {
+          method,
+          client: http,
+          headers,
+          redirect: "manual",
+          signal,
+          body: JSON.stringify(body),
+        });
+        return isStream && response.ok
+          ? { kind: "answer", body: response.body }
+          : await readResponse(response);
+      } catch (error) {
+        if (interrupt.aborted) throw this.#interruption();
+        return signal.aborted
+          ? { kind: "timeout", reason: "no answer in time" }
+          : missOfError(error);
+      }
+    });
+  }
+
+  /** A change with an unreadable response must not look like a refused one. */
+  #validate<S extends v.GenericSchema>(schema: S, body: unknown): JsonOf<S> {
+    const { method, path } = this.#request;
+    try {
+      return validateResponse(
+        schema,
+        body,
+        `The response to ${method} ${path}`,
+      );
+    } catch (error) {
+      throw this.#isChange ? this.#unknownOutcome(messageOf(error)) : error;
+    }
+  }
+
+  /** Chooses the error to report. One node's error response is more useful than another node's timeout. */
+  #failure(): CommandFailure {
+    const misses = [...this.#misses];
+    const reasons = misses.map(([name, { reason }]) => `${name}: ${reason}`);
+    if (this.#isUncertain) {
+      return this.#unknownOutcome(
+        "No node gave a definite response, so it is not known whether this happened",
+        ...reasons,
+      );
+    }
+    for (const [name, miss] of misses) {
+      if (miss.kind === "problem") return new ApiFailure(miss.problem, name);
+    }
+    if (misses.every(([, { kind }]) => kind === "unreachable")) {
+      return new CommandFailure(
+        `No node could be reached at ${
+          misses.map(([name, { reason }]) => `${name} (${reason})`).join(", ")
+        }`,
+        EXIT.failure,
+        misses.some(([name]) => name.startsWith("/")) ? SOCKET_ADVICE : [
+          "Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API",
+        ],
+        "unreachable",
+      );
+    }
+    return new CommandFailure(
+      `No node answered within ${formatDuration(this.#timeoutMs)}`,
+      misses.some(([, { kind }]) => kind === "timeout")
+        ? EXIT.unknown
+        : EXIT.failure,
+      [...reasons, "Allow more with --timeout"],
+    );
+  }
+
+  #unknownOutcome(message: string, ...reasons: string[]): CommandFailure {
+    return new CommandFailure(message, EXIT.unknown, [
+      ...reasons,
+      this.#checkHint(),
+      ...this.#changeHints(),
+    ]);
+  }
+
+  #interruption(): CommandFailure {
+    return new CommandFailure(
+      this.#isChange
+        ? "Interrupted; the change may have been applied"
+        : "Interrupted",
+      EXIT.interrupted,
+      [
+        ...this.#request.checkCommand ? [this.#checkHint()] : [],
+        ...this.#changeHints(),
+      ],
+    );
+  }
+
+  #checkHint(): string {
+    return compact([
+      "Check the result before you retry",
+      this.#request.checkCommand,
+    ]).join(": ");
+  }
+
+  /** How to find out the outcome of a change. Reads and local requests have none. */
+  #changeHints(): string[] {
+    if (!this.#isChange || this.#request.isLocal) return [];
+    return [
+      `Whether it happened: pgraft ctl change ${this.#id} (--cancel prevents it from happening later)`,
+    ];
+  }
 }
 
 async function readResponse(response: Response): Promise<AttemptOutcome> {
@@ -474,15 +604,16 @@ async function readResponse(response: Response): Promise<AttemptOutcome> {
     ? new Uint8Array()
     : await readBounded(response.body, MAX_RESPONSE_BYTES);
   if (bytes === null) {
-    const reason = `the answer is larger than ${MAX_RESPONSE_BYTES} bytes`;
-    return { kind: "broken", reason };
+    return {
+      kind: "broken",
+      reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes`,
+    };
   }
-  const text = new TextDecoder().decode(bytes);
-  const body = parseJsonBody(text);
+  const body = parseJsonBody(new TextDecoder().decode(bytes) || "{}");
   if (!response.ok) {
-    return { kind: "problem", problem: readProblem(response.status, body) };
+    const problem = readProblem(response.status, body);
+    return { kind: "problem", reason: problem.detail, problem };
   }
-  if (text === "") return { kind: "answer", body: {} };
   return body === undefined
     ? {
       kind: "broken",
@@ -491,19 +622,8 @@ async function readResponse(response: Response): Promise<AttemptOutcome> {
     : { kind: "answer", body };
 }
 
-/** Explanations of Deno's TLS handshake errors. These errors occur before the request is sent. */
-const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
-  unknown_issuer: "its certificate is not signed by an authority of --ca-file",
-  expired: "its certificate has expired",
-  wrong_name: "its certificate is for another name than the address given",
-  client_certificate_required:
-    "it asks for a certificate; give --cert-file and --key-file",
-  not_tls: "it does not speak TLS; ask http://",
-  unexpected_tls: "it speaks HTTPS; give --ca-file, or ask https://",
-};
-
 /** Classifies an error of `fetch`, which has a message but no code. */
-function outcomeOfError(error: unknown): AttemptOutcome {
+function missOfError(error: unknown): Miss {
   const cause = error instanceof Error && error.cause !== undefined
     ? error.cause
     : error;
@@ -521,65 +641,13 @@ function outcomeOfError(error: unknown): AttemptOutcome {
     : { kind: isUnreachable ? "unreachable" : "broken", reason };
 }
 
-async function send(
-  { origin, http, headers, limitMs }: RequestAttempt,
-  { method, path, body, isStream = false }: ApiRequest,
-  signal: AbortSignal,
-): Promise<AttemptOutcome> {
-  const workMs = Math.floor(limitMs - responseMarginMs(limitMs));
-  const response = await fetch(origin + path, {
-    method,
-    client: http,
-    headers: method === "GET"
-      ? headers
-      : { ...headers, [TIMEOUT_HEADER]: String(workMs) },
-    redirect: "manual",
-    signal,
-    ...(body === undefined ? {} : { body: JSON.stringify(body) }),
-  });
-  if (isStream && response.ok) {
-    return { kind: "answer", body: response.body };
-  }
-  return await readResponse(response);
-}
-
-/**
- * Sends a request once.
- *
- * @param attempt The target, headers and timeout.
- * @param request The request.
- * @returns The outcome. Network errors are returned, not thrown.
- */
-function sendOnce(
-  attempt: RequestAttempt,
-  request: ApiRequest,
-): Promise<AttemptOutcome> {
-  const { limitMs, signal: interrupt } = attempt;
-  return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
-    try {
-      return await send(attempt, request, signal);
-    } catch (error) {
-      if (interrupt.aborted) return { kind: "interrupted" };
-      return signal.aborted ? { kind: "timeout" } : outcomeOfError(error);
-    }
-  });
-}
-
 /** A newer node may send a state that this version does not know, or a number outside today's range. */
 function isTolerated({ kind, type, input }: v.BaseIssue<unknown>): boolean {
   return kind === "validation" ||
     type === "picklist" && typeof input === "string";
 }
 
-/**
- * Checks a response against its schema.
- *
- * @param schema The schema.
- * @param body The parsed JSON.
- * @param what Names the response in the error.
- * @returns The same object, so that `--json` prints unknown fields too.
- * @throws {CommandFailure} When a field is missing or has another type. The message omits the value: it may be a secret.
- */
+/** Throws if a field is missing or has another type. The message omits the value, which may be a secret. */
 function validateResponse<S extends v.GenericSchema>(
   schema: S,
   body: unknown,
@@ -592,12 +660,11 @@ function validateResponse<S extends v.GenericSchema>(
   const fault = issue.input === undefined
     ? "is missing"
     : `is not of type ${issue.expected}`;
-  throw new CommandFailure(
+  throw commandFailure(
     `${what} has an unexpected format: ${
       v.getDotPath(issue) ?? "the body"
     } ${fault}`,
-    EXIT.failure,
-    ["Check that the address is a pgraft node, and use the ctl of that node's version"],
+    "Check that the address is a pgraft node, and use the ctl of that node's version",
   );
 }
 
@@ -618,17 +685,12 @@ function parseJsonBody(text: string): unknown {
   }
 }
 
-/**
- * Formats a URL query string.
- *
- * @param fields The parameters. Null values are omitted.
- * @returns The query with its question mark, or an empty string.
- */
+/** Formats a URL query string, without the fields that are null or false. */
 export function formatQuery(
-  fields: Readonly<Record<string, string | null>>,
+  fields: Readonly<Record<string, string | number | boolean | null>>,
 ): string {
-  const given = Object.entries(fields).flatMap(([name, text]) =>
-    text === null ? [] : [[name, text]]
+  const given = Object.entries(fields).flatMap(([name, value]) =>
+    value === null || value === false ? [] : [[name, String(value)]]
   );
   return given.length === 0 ? "" : `?${new URLSearchParams(given)}`;
 }

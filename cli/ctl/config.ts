@@ -12,12 +12,11 @@ import {
 import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
 import {
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   FILE_TYPE,
   flagOption,
   listOption,
   optionalArgument,
+  type Outcome,
   quoteInput,
   requiredArgument,
   restArguments,
@@ -25,8 +24,15 @@ import {
   valueOption,
   wholeNumberType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT, type Io } from "../io.ts";
-import { CONFIRM_OPTIONS, confirmAction, YES_OPTION } from "./change.ts";
+import {
+  commandFailure,
+  compact,
+  escapeLine,
+  EXIT,
+  type Io,
+  readNamedText,
+  usageFailure,
+} from "../io.ts";
 import {
   configChangeBody,
   diffSettings,
@@ -38,11 +44,10 @@ import {
 } from "./config_changes.ts";
 import { formatCell } from "./output.ts";
 import {
+  CONFIRM_OPTIONS,
   ctlCommand,
   type CtlSession,
-  printNote,
-  printResult,
-  readNamedFile,
+  YES_OPTION,
 } from "./session.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
@@ -55,12 +60,11 @@ const [CLUSTER, PARAMETERS, HBA] = [
 ];
 
 const BY_OPTIONS = {
-  comment: valueOption(TEXT_TYPE, {
-    help: "The reason for the change, recorded in the history",
-  }),
-  expect: valueOption(VERSION_TYPE, {
-    help: "Fail unless this is the current version",
-  }),
+  comment: valueOption(
+    TEXT_TYPE,
+    "The reason for the change, recorded in the history",
+  ),
+  expect: valueOption(VERSION_TYPE, "Fail unless this is the current version"),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
 
@@ -82,356 +86,25 @@ function memberLines(config: ConfigJson): string[] {
   return config.members.flatMap((member) => {
     const { id, fault, version: has } = member;
     const { pending_restart: names, pending_primary: lowers } = member;
-    return [
-      ...(has === config.version
-        ? []
-        : [`Node ${id} has version ${has} so far`]),
-      ...(names.length === 0
-        ? []
-        : [`Node ${id} waits for a restart: ${names.join(", ")}`]),
-      ...(lowers.length === 0
-        ? []
-        : [`Node ${id} gets less once the primary has: ${lowers.join(", ")}`]),
-      ...(fault === null ? [] : [`Node ${id}: ${fault}`]),
-    ].map(escapeLine);
+    return compact([
+      has !== config.version && `Node ${id} has version ${has} so far`,
+      names.length !== 0 &&
+      `Node ${id} waits for a restart: ${names.join(", ")}`,
+      lowers.length !== 0 &&
+      `Node ${id} gets less once the primary has: ${lowers.join(", ")}`,
+      fault !== null && `Node ${id}: ${fault}`,
+    ]).map(escapeLine);
   });
 }
-
-const SHOW: CliCommand = ctlCommand({
-  path: "ctl config show",
-  aliases: ["ctl show-config", "ctl show config"],
-  summary:
-    "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
-  about: [
-    `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}.`,
-    "The values in the configuration files apply only at bootstrap.",
-  ],
-  examples: [
-    { line: "pgraft ctl config show", does: "Show the current configuration" },
-    { line: "pgraft ctl config show 3", does: "Show version 3" },
-  ],
-  options: {},
-  args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
-  run: async ({ args: { version } }, session) => {
-    const config = await fetchConfig(session, version);
-    const lines = settingsAt(config).map(lineOf);
-    const members = version === null ? memberLines(config) : [];
-    const text = [
-      formatVersionHeader(config),
-      ...(lines.length === 0 ? ["Nothing is set"] : lines),
-      ...members,
-    ];
-    await printResult(session, config, text.join("\n"));
-    return EXIT.ok;
-  },
-});
-
-const EXPORT: CliCommand = ctlCommand({
-  path: "ctl config export",
-  summary: "Print the cluster's configuration as sections of pgraft.conf",
-  about: [
-    "Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
-  ],
-  examples: [{
-    line: "pgraft ctl config export",
-    does: "Print settings, parameters and pg_hba rules",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const config = await fetchConfig(session, null);
-    await printResult(session, config, formatConfigSections(config));
-    return EXIT.ok;
-  },
-});
-
-const GET: CliCommand = ctlCommand({
-  path: "ctl config get",
-  summary:
-    "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
-  examples: [{
-    line: "pgraft ctl config get work_mem",
-    does: "Print the value of work_mem",
-  }],
-  options: {},
-  args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
-  run: async ({ args: { name } }, session) => {
-    const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
-    const config = await fetchConfig(session, null);
-    const found = new Map(settingsAt(config)).get(key);
-    if (found === undefined) {
-      throw new CommandFailure(
-        `${quoteInput(key)} is not set; ${
-          isClusterSetting(key)
-            ? "the value in the leader's configuration file applies"
-            : "PostgreSQL's default applies"
-        }`,
-        EXIT.failure,
-      );
-    }
-    await printResult(session, { name: key, value: found }, escapeLine(found));
-    return EXIT.ok;
-  },
-});
 
 function readAssignment(text: string): [string, string] {
   const at = text.indexOf("=");
   if (at > 0) return [text.slice(0, at).trim(), text.slice(at + 1).trim()];
-  throw new CommandFailure(
+  throw usageFailure(
     `${quoteInput(text)} sets nothing; write NAME=VALUE`,
-    EXIT.usage,
-    ["--unset NAME resets a parameter to PostgreSQL's default"],
+    "--unset NAME resets a parameter to PostgreSQL's default",
   );
 }
-
-const VALIDATE: CliCommand = ctlCommand({
-  path: "ctl config validate",
-  summary:
-    "Check that every member's PostgreSQL has accepted the configuration",
-  about: [
-    "Each change is validated before it is stored. A node's own file is checked by pgraft serve --check.",
-  ],
-  examples: [{
-    line: "pgraft ctl config validate",
-    does: "Exit with 1 if a member is behind or refuses it",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const { version, members } = await fetchConfig(session, null);
-    const problems = members.filter((one) =>
-      one.fault !== null || one.version !== version
-    ).map((one) =>
-      `Node ${one.id}: ${
-        one.fault ?? `has version ${one.version}, not ${version}`
-      }`
-    );
-    await printResult(
-      session,
-      { version, problems },
-      problems.map(escapeLine).join("\n") ||
-        `All members have accepted version ${version}`,
-    );
-    return problems.length === 0 ? EXIT.ok : EXIT.failure;
-  },
-});
-
-const SET: CliCommand = ctlCommand({
-  path: "ctl config set",
-  summary:
-    "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
-  about: [
-    `The settings of the cluster are ${
-      CLUSTER_SETTING_NAMES.join(", ")
-    }; they apply at once and cannot be unset.`,
-    "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
-    "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",
-  ],
-  examples: [
-    {
-      line: "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s",
-      does: "Set two parameters in one version",
-    },
-    {
-      line: "pgraft ctl config set synchronous_mode=strict",
-      does: "Block commits while no standby is available",
-    },
-    {
-      line:
-        "pgraft ctl config set hba.office='host shop app 10.0.0.0/8 scram-sha-256'",
-      does: "Add or change a pg_hba rule on all nodes",
-    },
-    {
-      line: "pgraft ctl config set --unset work_mem",
-      does: "Reset work_mem to PostgreSQL's default",
-    },
-  ],
-  options: {
-    ...BY_OPTIONS,
-    unset: listOption(NAME_TYPE, {
-      help: "Reset a parameter to PostgreSQL's default",
-      fallback: "none",
-    }),
-  },
-  args: {
-    parameters: restArguments(
-      "NAME=VALUE",
-      "The parameters, rules or settings to set",
-    ),
-  },
-  run: async ({ options, args }, session) => {
-    const given = [
-      ...args.parameters.map(readAssignment),
-      ...options.unset.map((name): [string, null] => [name, null]),
-    ];
-    if (given.length === 0) {
-      throw new CommandFailure("Nothing is to be set", EXIT.usage, [
-        "Write NAME=VALUE, or --unset NAME",
-      ]);
-    }
-    const body = configChangeBody(given);
-    return await submitConfigChange(session, "/v1/config", body, options);
-  },
-});
-
-const ROLLBACK: CliCommand = ctlCommand({
-  path: "ctl config rollback",
-  summary: "Restore an earlier version of the configuration",
-  about: ["A rollback adds a new version to the history."],
-  examples: [{
-    line: "pgraft ctl config rollback 3",
-    does: "Restore version 3",
-  }],
-  options: BY_OPTIONS,
-  args: {
-    version: requiredArgument(VERSION_TYPE, "The version to go back to"),
-  },
-  run: ({ options, args: { version } }, session) =>
-    submitConfigChange(session, "/v1/config/rollback", { version }, options),
-});
-
-const DIFF: CliCommand = ctlCommand({
-  path: "ctl config diff",
-  summary: "Show what differs between two versions of the configuration",
-  examples: [
-    {
-      line: "pgraft ctl config diff 3",
-      does: "Compare version 3 with the current version",
-    },
-    { line: "pgraft ctl config diff 3 5", does: "Compare versions 3 and 5" },
-  ],
-  options: {},
-  args: {
-    from: requiredArgument(VERSION_TYPE, "The earlier version"),
-    to: optionalArgument(
-      VERSION_TYPE,
-      "The later version; by default the current one",
-    ),
-  },
-  run: async ({ args: { from, to } }, session) => {
-    const before = new Map(settingsAt(await fetchConfig(session, from)));
-    const after = new Map(settingsAt(await fetchConfig(session, to)));
-    const changes = diffSettings(before, after);
-    const text = changes.length === 0
-      ? "Nothing differs"
-      : changes.map(formatConfigChange).join("\n");
-    await printResult(session, { changes }, text);
-    return EXIT.ok;
-  },
-});
-
-const HISTORY: CliCommand = ctlCommand({
-  path: "ctl config history",
-  summary: "Show the versions of the configuration, newest first",
-  examples: [{
-    line: "pgraft ctl config history",
-    does: "List the changes with their authors and times",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const answer = await session.client.get(
-      CONFIG_VERSIONS_RESPONSE,
-      "/v1/config/history",
-    );
-    const text = answer.versions.map((version) =>
-      [
-        formatVersionHeader(version),
-        ...(version.changes ?? []).map((one) => `  ${formatConfigChange(one)}`),
-      ].join("\n")
-    ).join("\n");
-    await printResult(session, answer, text);
-    return EXIT.ok;
-  },
-});
-
-/** `pgraft ctl config edit`. */
-const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
-  path: "ctl config edit",
-  aliases: ["ctl edit-config"],
-  summary: "Change the configuration in an editor, or replace it by a file",
-  about: [
-    "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
-    "If somebody else changes the configuration meanwhile, the command fails.",
-  ],
-  examples: [
-    { line: "pgraft ctl config edit", does: "Open it in VISUAL or EDITOR" },
-    {
-      line: "pgraft ctl config edit --replace cluster.conf --dry-run",
-      does: "Compare it with a file from pgraft ctl config export",
-    },
-  ],
-  options: {
-    replace: valueOption(FILE_TYPE, {
-      help: "Take this file instead of an editor; - for standard input",
-    }),
-    pg: {
-      ...valueOption(textType("NAME=VALUE"), {
-        short: "p",
-        help:
-          "Set this parameter instead of opening an editor; no value removes it; may be repeated",
-      }),
-      read: (texts: readonly (string | null)[]) => ({
-        ok: true as const,
-        value: texts.map(String),
-      }),
-    },
-    dryRun: flagOption({ short: "n", help: "Only show what differs" }),
-    comment: valueOption(textType("TEXT"), {
-      help: "The reason, for the history",
-    }),
-    yes: YES_OPTION,
-  },
-  args: {},
-  run: async ({ options }, session) => {
-    const { io } = session;
-    const { replace, pg } = options;
-    if (replace !== null && pg.length > 0) {
-      throw new CommandFailure("Give either --replace or --pg", EXIT.usage);
-    }
-    const config = await fetchConfig(session, null);
-    if (pg.length > 0) {
-      return await replaceConfig(
-        session,
-        config,
-        withParameters(config, pg),
-        options,
-      );
-    }
-    if (replace === null) return await editConfig(session, config, options);
-    const bytes =
-      await (replace === "-" ? io.readInput() : readNamedFile(io, replace));
-    return await replaceConfig(
-      session,
-      config,
-      parseConfigSections(new TextDecoder().decode(bytes)),
-      options,
-    );
-  },
-});
-
-/** `pgraft ctl config …`. */
-export const CONFIG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
-    path: "ctl config",
-    summary:
-      "PostgreSQL's parameters and the cluster's settings, for all members",
-    examples: [{
-      line: "pgraft ctl config show",
-      does: "Show the current configuration",
-    }],
-    options: {},
-  }),
-  SHOW,
-  GET,
-  SET,
-  VALIDATE,
-  CONFIG_EDIT_COMMAND,
-  DIFF,
-  HISTORY,
-  ROLLBACK,
-  EXPORT,
-];
 
 interface EditOptions {
   readonly yes: boolean;
@@ -446,10 +119,9 @@ async function runEditor({ env }: Io, path: string): Promise<void> {
     args: ["-c", `${editor} "$1"`, "sh", path],
   }).spawn().status;
   if (code === 0) return;
-  throw new CommandFailure(
+  throw commandFailure(
     `The editor ${editor} exited with ${code}, and nothing was changed`,
-    EXIT.failure,
-    ["EDITOR names another one"],
+    "EDITOR names another one",
   );
 }
 
@@ -459,7 +131,7 @@ async function replaceConfig(
   config: ConfigJson,
   after: ReadonlyMap<string, string>,
   { yes, dryRun, comment }: EditOptions,
-): Promise<number> {
+): Outcome {
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
   const changes = diffSettings(before, after).filter((
@@ -467,14 +139,12 @@ async function replaceConfig(
   ) => to !== null || !(isClusterSetting(name) || name === HBA_ORDER));
   const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) {
-    await printResult(
-      session,
+    return await session.print(
       { changes },
       lines.join("\n") || "Nothing differs",
     );
-    return EXIT.ok;
   }
-  await confirmAction(session, { lines, yes });
+  await session.mayProceed({ yes }, lines);
   const body = configChangeBody(
     changes.map(({ name, to = null }) => [name, to]),
   );
@@ -491,7 +161,7 @@ function withParameters(
   const settings = new Map(parseConfigSections(formatConfigSections(config)));
   for (const text of assignments) {
     const [, name, value] = /^([\w.]+)=(.*)$/.exec(text) ?? [];
-    if (!name) throw new CommandFailure("--pg takes NAME=VALUE", EXIT.usage);
+    if (!name) throw usageFailure("--pg takes NAME=VALUE");
     if (value) settings.set(name.toLowerCase(), value);
     else settings.delete(name.toLowerCase());
   }
@@ -502,12 +172,11 @@ async function editConfig(
   session: CtlSession,
   config: ConfigJson,
   options: EditOptions,
-): Promise<number> {
+): Outcome {
   const { io } = session;
   if (!io.inIsTerminal) {
-    throw new CommandFailure(
+    throw usageFailure(
       "An editor needs a terminal; give --replace FILE, or use pgraft ctl config set",
-      EXIT.usage,
     );
   }
   const original = `${formatConfigSections(config)}\n`;
@@ -527,7 +196,7 @@ async function editConfig(
     return code;
   } finally {
     if (isUnsaved) {
-      await printNote(session, `Your text is kept in ${path}, for --replace`);
+      await session.note(`Your text is kept in ${path}, for --replace`);
     } else await Deno.remove(path);
   }
 }
@@ -540,9 +209,8 @@ function formatSection(
     `[${name}]`,
     ...entries.map(([key, value]) => {
       if (value !== null) return `${key} = ${quoteIniValue(value)}`;
-      throw new CommandFailure(
+      throw commandFailure(
         "Only an administrator can export the configuration: use the node's socket or another token",
-        EXIT.failure,
       );
     }),
   ];
@@ -563,7 +231,6 @@ function formatConfigSections(config: ConfigJson): string {
 /**
  * Reads such sections.
  *
- * @returns The settings, by the names that `config set` takes.
  * @throws {CommandFailure} With every line that is wrong.
  */
 function parseConfigSections(text: string): Map<string, string> {
@@ -583,10 +250,9 @@ function parseConfigSections(text: string): Map<string, string> {
   // An empty file is more likely an accident than the wish to remove every rule.
   if (entries.length === 0) wrong.push("It holds no setting");
   if (wrong.length > 0) {
-    throw new CommandFailure(
+    throw usageFailure(
       "The new configuration can't be read, and nothing was changed",
-      EXIT.usage,
-      wrong,
+      ...wrong,
     );
   }
   const rules = entries.filter(({ section }) => section === HBA).map((
@@ -599,3 +265,270 @@ function parseConfigSections(text: string): Map<string, string> {
     ...Object.entries(hbaAsSettings(rules)),
   ]);
 }
+
+export const CONFIG_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl config",
+    summary:
+      "PostgreSQL's parameters and the cluster's settings, for all members",
+    examples: { "pgraft ctl config show": "Show the current configuration" },
+  },
+  ctlCommand({
+    path: "ctl config show",
+    aliases: ["ctl show-config", "ctl show config"],
+    summary:
+      "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
+    about: [
+      `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}.`,
+      "The values in the configuration files apply only at bootstrap.",
+    ],
+    examples: {
+      "pgraft ctl config show": "Show the current configuration",
+      "pgraft ctl config show 3": "Show version 3",
+    },
+    args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
+    run: async ({ args: { version } }, session) => {
+      const config = await fetchConfig(session, version);
+      const lines = settingsAt(config).map(lineOf);
+      const members = version === null ? memberLines(config) : [];
+      const text = [
+        formatVersionHeader(config),
+        ...(lines.length === 0 ? ["Nothing is set"] : lines),
+        ...members,
+      ];
+      await session.print(config, text);
+    },
+  }),
+  ctlCommand({
+    path: "ctl config get",
+    summary:
+      "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
+    examples: {
+      "pgraft ctl config get work_mem": "Print the value of work_mem",
+    },
+    args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
+    run: async ({ args: { name } }, session) => {
+      const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
+      const config = await fetchConfig(session, null);
+      const found = new Map(settingsAt(config)).get(key);
+      if (found === undefined) {
+        throw commandFailure(
+          `${quoteInput(key)} is not set; ${
+            isClusterSetting(key)
+              ? "the value in the leader's configuration file applies"
+              : "PostgreSQL's default applies"
+          }`,
+        );
+      }
+      await session.print({ name: key, value: found }, escapeLine(found));
+    },
+  }),
+  ctlCommand({
+    path: "ctl config set",
+    summary:
+      "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
+    about: [
+      `The settings of the cluster are ${
+        CLUSTER_SETTING_NAMES.join(", ")
+      }; they apply at once and cannot be unset.`,
+      "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
+      "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",
+    ],
+    examples: {
+      "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s":
+        "Set two parameters in one version",
+      "pgraft ctl config set synchronous_mode=strict":
+        "Block commits while no standby is available",
+      "pgraft ctl config set hba.office='host shop app 10.0.0.0/8 scram-sha-256'":
+        "Add or change a pg_hba rule on all nodes",
+      "pgraft ctl config set --unset work_mem":
+        "Reset work_mem to PostgreSQL's default",
+    },
+    options: {
+      ...BY_OPTIONS,
+      unset: listOption(
+        NAME_TYPE,
+        "Reset a parameter to PostgreSQL's default",
+        { fallback: "none" },
+      ),
+    },
+    args: {
+      parameters: restArguments(
+        "NAME=VALUE",
+        "The parameters, rules or settings to set",
+      ),
+    },
+    run: async ({ options, args }, session) => {
+      const given = [
+        ...args.parameters.map(readAssignment),
+        ...options.unset.map((name): [string, null] => [name, null]),
+      ];
+      if (given.length === 0) {
+        throw usageFailure(
+          "Nothing is to be set",
+          "Write NAME=VALUE, or --unset NAME",
+        );
+      }
+      const body = configChangeBody(given);
+      return await submitConfigChange(session, "/v1/config", body, options);
+    },
+  }),
+  ctlCommand({
+    path: "ctl config validate",
+    summary:
+      "Check that every member's PostgreSQL has accepted the configuration",
+    about: [
+      "Each change is validated before it is stored. A node's own file is checked by pgraft serve --check.",
+    ],
+    examples: {
+      "pgraft ctl config validate":
+        "Exit with 1 if a member is behind or refuses it",
+    },
+    run: async (_call, session) => {
+      const { version, members } = await fetchConfig(session, null);
+      const problems = members.filter((one) =>
+        one.fault !== null || one.version !== version
+      ).map((one) =>
+        `Node ${one.id}: ${
+          one.fault ?? `has version ${one.version}, not ${version}`
+        }`
+      );
+      await session.print(
+        { version, problems },
+        problems.map(escapeLine).join("\n") ||
+          `All members have accepted version ${version}`,
+      );
+      return problems.length === 0 ? EXIT.ok : EXIT.failure;
+    },
+  }),
+  ctlCommand({
+    path: "ctl config edit",
+    aliases: ["ctl edit-config"],
+    summary: "Change the configuration in an editor, or replace it by a file",
+    about: [
+      "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
+      "If somebody else changes the configuration meanwhile, the command fails.",
+    ],
+    examples: {
+      "pgraft ctl config edit": "Open it in VISUAL or EDITOR",
+      "pgraft ctl config edit --replace cluster.conf --dry-run":
+        "Compare it with a file from pgraft ctl config export",
+    },
+    options: {
+      replace: valueOption(
+        FILE_TYPE,
+        "Take this file instead of an editor; - for standard input",
+      ),
+      pg: {
+        ...valueOption(
+          textType("NAME=VALUE"),
+          "Set this parameter instead of opening an editor; no value removes it; may be repeated",
+          { short: "p" },
+        ),
+        read: (texts: readonly (string | null)[]) => texts.map(String),
+      },
+      dryRun: flagOption("Only show what differs", { short: "n" }),
+      comment: valueOption(textType("TEXT"), "The reason, for the history"),
+      yes: YES_OPTION,
+    },
+    run: async ({ options }, session) => {
+      const { io } = session;
+      const { replace, pg } = options;
+      if (replace !== null && pg.length > 0) {
+        throw usageFailure("Give either --replace or --pg");
+      }
+      const config = await fetchConfig(session, null);
+      if (pg.length > 0) {
+        return await replaceConfig(
+          session,
+          config,
+          withParameters(config, pg),
+          options,
+        );
+      }
+      if (replace === null) return await editConfig(session, config, options);
+      const text = replace === "-"
+        ? new TextDecoder().decode(await io.readInput())
+        : await readNamedText(io, replace);
+      return await replaceConfig(
+        session,
+        config,
+        parseConfigSections(text),
+        options,
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl config diff",
+    summary: "Show what differs between two versions of the configuration",
+    examples: {
+      "pgraft ctl config diff 3": "Compare version 3 with the current version",
+      "pgraft ctl config diff 3 5": "Compare versions 3 and 5",
+    },
+    args: {
+      from: requiredArgument(VERSION_TYPE, "The earlier version"),
+      to: optionalArgument(
+        VERSION_TYPE,
+        "The later version; by default the current one",
+      ),
+    },
+    run: async ({ args: { from, to } }, session) => {
+      const before = new Map(settingsAt(await fetchConfig(session, from)));
+      const after = new Map(settingsAt(await fetchConfig(session, to)));
+      const changes = diffSettings(before, after);
+      const text = changes.length === 0
+        ? "Nothing differs"
+        : changes.map(formatConfigChange).join("\n");
+      await session.print({ changes }, text);
+    },
+  }),
+  ctlCommand({
+    path: "ctl config history",
+    summary: "Show the versions of the configuration, newest first",
+    examples: {
+      "pgraft ctl config history":
+        "List the changes with their authors and times",
+    },
+    run: async (_call, session) => {
+      const answer = await session.client.get(
+        CONFIG_VERSIONS_RESPONSE,
+        "/v1/config/history",
+      );
+      const text = answer.versions.map((version) =>
+        [
+          formatVersionHeader(version),
+          ...(version.changes ?? []).map((one) =>
+            `  ${formatConfigChange(one)}`
+          ),
+        ].join("\n")
+      ).join("\n");
+      await session.print(answer, text);
+    },
+  }),
+  ctlCommand({
+    path: "ctl config rollback",
+    summary: "Restore an earlier version of the configuration",
+    about: ["A rollback adds a new version to the history."],
+    examples: { "pgraft ctl config rollback 3": "Restore version 3" },
+    options: BY_OPTIONS,
+    args: {
+      version: requiredArgument(VERSION_TYPE, "The version to go back to"),
+    },
+    run: ({ options, args: { version } }, session) =>
+      submitConfigChange(session, "/v1/config/rollback", { version }, options),
+  }),
+  ctlCommand({
+    path: "ctl config export",
+    summary: "Print the cluster's configuration as sections of pgraft.conf",
+    about: [
+      "Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
+    ],
+    examples: {
+      "pgraft ctl config export": "Print settings, parameters and pg_hba rules",
+    },
+    run: async (_call, session) => {
+      const config = await fetchConfig(session, null);
+      await session.print(config, formatConfigSections(config));
+    },
+  }),
+];

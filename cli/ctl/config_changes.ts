@@ -1,5 +1,4 @@
 import {
-  CLUSTER_RESPONSE,
   CONFIG_CHANGED_RESPONSE,
   CONFIG_RESPONSE,
   type ConfigChangeJson,
@@ -19,29 +18,33 @@ import {
   CLUSTER_SETTING_NAMES,
   CLUSTER_SETTINGS,
 } from "../../server/platform/config/settings.ts";
+import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
 import {
   choiceType,
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   optionalArgument,
+  type Outcome,
   quoteInput,
   requiredArgument,
   restArguments,
   textType,
   valueOption,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { ALWAYS_WAIT_OPTION, CONFIRM_OPTIONS, mayProceed } from "./change.ts";
-import { tableLines } from "./output.ts";
 import {
+  type CommandFailure,
+  commandFailure,
+  escapeLine,
+  usageFailure,
+} from "../io.ts";
+import { noDataMember } from "./postgres.ts";
+import {
+  ALWAYS_WAIT_OPTION,
+  CONFIRM_OPTIONS,
   ctlCommand,
   type CtlSession,
+  NODE_ARGUMENT,
   NODE_TYPE,
   type NodeName,
-  printNote,
-  printResult,
-  printSuccess,
   resolveNodeNames,
 } from "./session.ts";
 
@@ -89,61 +92,54 @@ export async function submitConfigChange(
   path: string,
   body: object,
   by: {
-    readonly comment: string | null;
-    readonly expect: number | null;
+    readonly comment?: string | null;
+    readonly expect?: number | null;
     readonly dryRun?: boolean;
-  },
-): Promise<number> {
+  } = {},
+): Outcome {
   const { version: before } = await fetchConfig(session, null);
-  const answer = await session.client.call(CONFIG_CHANGED_RESPONSE, {
-    method: "POST",
-    path,
-    body: {
-      ...body,
-      author: currentAuthor(session),
-      comment: by.comment ?? "",
-      expected_version: by.expect ?? before,
-      ...by.dryRun && { dry_run: true },
-    },
+  const answer = await session.client.post(CONFIG_CHANGED_RESPONSE, path, {
+    ...body,
+    author: currentAuthor(session),
+    comment: by.comment ?? "",
+    expected_version: by.expect ?? before,
+    ...by.dryRun && { dry_run: true },
+  }, {
     isIdempotent: by.dryRun === true,
     isLocal: by.dryRun === true,
     checkCommand: "pgraft ctl config history",
   });
   const lines = answer.changes.map(formatConfigChange);
   if (lines.length === 0) {
-    await printSuccess(
-      session,
+    return await session.printSuccess(
       answer,
       "Nothing differs from what is in force",
     );
-    return EXIT.ok;
   }
   if (by.dryRun) {
     const restarts = (answer.needs_restart ?? []).map((name) =>
       `${name} takes effect after a restart.`
     );
-    await mayProceed(session, { yes: false, dryRun: true }, [
+    await session.mayProceed(by, [
       ...lines,
       ...restarts,
     ]);
-    return EXIT.ok;
+    return;
   }
   const text = [
     `Version ${answer.version} is in force`,
     ...lines,
   ];
-  await printSuccess(session, answer, text.join("\n"));
+  await session.printSuccess(answer, text);
   if (
     answer.changes.every(({ name }) =>
       name.startsWith(HBA_PREFIX) || name === HBA_ORDER ||
       isClusterSetting(name)
     )
-  ) return EXIT.ok;
-  await printNote(
-    session,
+  ) return;
+  await session.note(
     "pgraft ctl config show lists the nodes that need a restart; pgraft ctl restart --pending restarts them",
   );
-  return EXIT.ok;
 }
 
 /** Formats one line of a diff. */
@@ -198,233 +194,43 @@ type Rules = NonNullable<ConfigJson["hba"]>;
 
 function rulesOf({ hba }: ConfigJson): Rules {
   if (hba) return hba;
-  throw new CommandFailure(
+  throw commandFailure(
     "Each node still has its own rules in its file; upgrade pgraft on all nodes",
-    EXIT.failure,
   );
 }
 
 function positionOf(rules: Rules, name: string): number {
   const at = rules.findIndex((one) => one.name === name);
   if (at >= 0) return at;
-  throw new CommandFailure(
+  throw commandFailure(
     `There is no rule ${quoteInput(name)}; pgraft ctl hba list shows them`,
-    EXIT.failure,
   );
 }
-
-const LIST: CliCommand = ctlCommand({
-  path: "ctl hba list",
-  summary: "List the rules in order; the first that matches decides",
-  examples: [{ line: "pgraft ctl hba list", does: "List them" }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const rules = rulesOf(await fetchConfig(session, null));
-    const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
-    await printResult(
-      session,
-      { rules },
-      tableLines(["NAME", "RULE"], rows, session.paint).join("\n"),
-    );
-    return EXIT.ok;
-  },
-});
-
-const ADD: CliCommand = ctlCommand({
-  path: "ctl hba add",
-  summary: "Add a rule on all nodes, after PostgreSQL has checked it",
-  examples: [{
-    line: "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'",
-    does: "Add a rule at the end",
-  }],
-  options: {
-    before: valueOption(textType("NAME"), { help: "Put it before this rule" }),
-  },
-  args: {
-    name: NAME_ARGUMENT,
-    rule: requiredArgument(
-      textType("RULE"),
-      "A line of pg_hba.conf, in quotes",
-    ),
-  },
-  run: async ({ options: { before }, args: { name, rule } }, session) => {
-    const config = await fetchConfig(session, null);
-    const rules = rulesOf(config);
-    if (rules.some((one) => one.name === name)) {
-      throw new CommandFailure(
-        `The rule ${
-          quoteInput(name)
-        } exists; pgraft ctl config edit changes it`,
-        EXIT.failure,
-      );
-    }
-    const earlier = before === null
-      ? rules
-      : rules.slice(0, positionOf(rules, before));
-    const body = {
-      hba: { [name]: rule },
-      hba_order: [...earlier.map((one) => one.name), name],
-    };
-    return await submitConfigChange(session, "/v1/config", body, {
-      comment: null,
-      expect: config.version,
-    });
-  },
-});
-
-const REMOVE: CliCommand = ctlCommand({
-  path: "ctl hba remove",
-  summary: "Remove a rule on all nodes; open sessions stay",
-  examples: [{
-    line: "pgraft ctl hba remove office",
-    does: "Show the rule, ask, and remove it",
-  }],
-  options: {
-    ...CONFIRM_OPTIONS,
-  },
-  args: { name: NAME_ARGUMENT },
-  run: async ({ options, args: { name } }, session) => {
-    const config = await fetchConfig(session, null);
-    const rules = rulesOf(config);
-    const found = rules[positionOf(rules, name)];
-    const line = `This rule would no longer apply to new sessions: ${
-      found?.rule ?? HIDDEN_VALUE
-    }`;
-    if (!await mayProceed(session, options, [line])) return EXIT.ok;
-    return await submitConfigChange(session, "/v1/config", {
-      hba: { [name]: null },
-    }, { comment: null, expect: config.version });
-  },
-});
-
-/** `pgraft ctl hba …`. */
-export const HBA_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
-    path: "ctl hba",
-    summary: "Who may log in: the pg_hba rules of all members",
-    examples: [{ line: "pgraft ctl hba list", does: "List the rules" }],
-    options: {},
-  }),
-  LIST,
-  ADD,
-  REMOVE,
-];
 
 async function setPaused(
   session: CtlSession,
   paused: boolean,
-): Promise<number> {
-  const answer = await session.client.call(PAUSE_RESPONSE, {
-    method: "POST",
-    path: paused ? "/v1/pause" : "/v1/resume",
-    body: {},
-    // The request is idempotent.
-    isIdempotent: true,
-  });
+): Outcome {
+  const answer = await session.client.post(
+    PAUSE_RESPONSE,
+    paused ? "/v1/pause" : "/v1/resume",
+    {},
+    {
+      // The request is idempotent.
+      isIdempotent: true,
+    },
+  );
   const text = paused
     ? "Paused: a primary that is lost is not replaced until pgraft ctl resume"
     : "Resumed";
-  await printSuccess(session, answer, text);
-  return EXIT.ok;
+  await session.printSuccess(answer, text);
 }
 
-const PAUSE: CliCommand = ctlCommand({
-  path: "ctl pause",
-  summary: "Suspend failover: replace no primary, change no rule",
-  about: [
-    "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
-    "Switchover and failover by command still work; standbys are still kept streaming.",
-  ],
-  examples: [{ line: "pgraft ctl pause", does: "Before work on the machines" }],
-  options: { wait: ALWAYS_WAIT_OPTION },
-  args: {},
-  run: (_call, session) => setPaused(session, true),
-});
-
-const RESUME: CliCommand = ctlCommand({
-  path: "ctl resume",
-  summary: "Resume automatic failover after a pause",
-  examples: [{ line: "pgraft ctl resume", does: "After work on the machines" }],
-  options: { wait: ALWAYS_WAIT_OPTION },
-  args: {},
-  run: (_call, session) => setPaused(session, false),
-});
-
-async function showMode(session: CtlSession): Promise<number> {
+async function showMode(session: CtlSession): Outcome {
   const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
   const { mode } = answer;
-  await printResult(session, { mode }, mode);
-  return EXIT.ok;
+  await session.print({ mode }, mode);
 }
-
-const MODE: CliCommand = ctlCommand({
-  path: "ctl mode",
-  aliases: ["ctl replication set-mode", "ctl set replication-mode"],
-  summary:
-    "Show or set how many standbys must flush a commit before it is acknowledged",
-  about: [
-    [
-      "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
-      "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
-      "strict  Like quorum, but commits wait if no standby is available",
-      "off     No standby: a failover may lose the latest acknowledged commits",
-    ].join("\n"),
-    "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
-    "of the configuration (pgraft ctl config history).",
-  ],
-  examples: [
-    { line: "pgraft ctl mode", does: "Show it" },
-    {
-      line: "pgraft ctl mode strict",
-      does: "Block commits while no standby is available",
-    },
-  ],
-  options: {},
-  args: {
-    mode: optionalArgument(
-      choiceType("MODE", MODES),
-      "quorum (or sync), strict, or off (or async)",
-    ),
-  },
-  run: async ({ args: { mode: word } }, session) => {
-    if (word === null) return await showMode(session);
-    const mode = word === "sync" ? "quorum" : word === "async" ? "off" : word;
-    const answer = await session.client.call(SYNC_MODE_RESPONSE, {
-      method: "PUT",
-      path: "/v1/synchronous-mode",
-      body: { mode, author: currentAuthor(session) },
-      isIdempotent: true,
-    });
-    await printSuccess(session, answer, `The mode is ${mode}`);
-    if (mode === "off") {
-      await printNote(
-        session,
-        "In mode off a failover may lose acknowledged commits",
-      );
-    }
-    return EXIT.ok;
-  },
-});
-
-const SET_LAG: CliCommand = ctlCommand({
-  path: "ctl replication set-lag",
-  aliases: ["ctl set lag-threshold"],
-  summary:
-    "Set how far behind a standby may be and still take over in mode off",
-  examples: [{
-    line: "pgraft ctl replication set-lag 16MB",
-    does: "Lose at most about 16 MB in a failover",
-  }],
-  options: {},
-  args: {
-    size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit"),
-  },
-  run: ({ args: { size } }, session) =>
-    submitConfigChange(session, "/v1/config", {
-      cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size },
-    }, { comment: null, expect: null }),
-});
 
 const FLAGS: ReadonlySet<string> = new Set([
   "nofailover",
@@ -433,24 +239,12 @@ const FLAGS: ReadonlySet<string> = new Set([
   "clonefrom",
 ]);
 
-const BOOLEAN_WORDS: ReadonlyMap<string, boolean> = new Map([
-  ["true", true],
-  ["yes", true],
-  ["on", true],
-  ["false", false],
-  ["no", false],
-  ["off", false],
-]);
-
 function badTag(text: string): CommandFailure {
-  return new CommandFailure(
+  return usageFailure(
     `${quoteInput(text)} is not a valid tag; write KEY=VALUE`,
-    EXIT.usage,
-    [
-      `${[...FLAGS].join(", ")}: true or false`,
-      `${PRIORITY}: 0 to ${MAX_PRIORITY}`,
-      `${CASCADE}: the number or name of a node, or none`,
-    ],
+    `${[...FLAGS].join(", ")}: true or false`,
+    `${PRIORITY}: 0 to ${MAX_PRIORITY}`,
+    `${CASCADE}: the number or name of a node, or none`,
   );
 }
 
@@ -459,14 +253,13 @@ function readTag(
   text: string,
 ): readonly [string, boolean | number | NodeName | null] {
   const [key = "", value = "true", ...more] = text.split("=");
-  if (more.length === 0 && FLAGS.has(key)) {
-    const truth = BOOLEAN_WORDS.get(value);
-    if (truth !== undefined) return [key, truth];
-  }
+  if (more.length > 0) throw badTag(text);
+  const truth = BOOLEAN_TYPE.parse(value);
+  if (FLAGS.has(key) && truth.ok) return [key, truth.value];
   const isPriority = key === PRIORITY && /^\d{1,4}$/.test(value) &&
     Number(value) <= MAX_PRIORITY;
-  if (more.length === 0 && isPriority) return [key, Number(value)];
-  if (more.length === 0 && key === CASCADE) {
+  if (isPriority) return [key, Number(value)];
+  if (key === CASCADE) {
     if (value === "none") return [key, null];
     const node = NODE_TYPE.parse(value);
     if (node.ok) return [key, node.value];
@@ -481,74 +274,207 @@ function tagsText(node: number, tags: MemberJson["tags"]): string {
   return `Node ${node}: ${words.join(" ")}`;
 }
 
-async function showTags(session: CtlSession, node: number): Promise<number> {
-  const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+async function showTags(session: CtlSession, node: number): Outcome {
+  const cluster = await session.client.cluster();
   const member = cluster.members.find((one) => one.id === node);
   const tags = member?.tags ?? {};
   if (Object.keys(tags).length === 0) {
-    throw new CommandFailure(
-      `Node ${node} is not a member with PostgreSQL`,
-      EXIT.failure,
-      ["pgraft ctl status shows which members are there"],
-    );
+    throw noDataMember(node);
   }
-  await printResult(session, { id: node, tags }, tagsText(node, tags));
-  return EXIT.ok;
+  await session.print({ id: node, tags }, tagsText(node, tags));
 }
 
-const TAGS: CliCommand = ctlCommand({
-  path: "ctl tags",
-  summary: "Show or set what a node with PostgreSQL may be used for",
-  about: [
-    [
-      "nofailover         Is never promoted, but still confirms commits and serves WAL",
-      "noloadbalance      Gets no readers from the routers",
-      "nosync             Is never a synchronous standby",
-      "clonefrom          While it streams, others copy from it rather than from the primary",
-      "cascade_from       The standby to stream from; the node is then not a synchronous standby",
-      "failover_priority  0 to 1000, default 100: among nodes with the same data the highest wins",
-    ].join("\n"),
-    "Tags that are not named stay as they are.",
-  ],
-  examples: [
-    { line: "pgraft ctl tags 3", does: "Show the tags of node 3" },
-    {
-      line: "pgraft ctl tags 3 nofailover=true",
-      does: "Node 3 shall never be the primary",
-    },
-    {
-      line: "pgraft ctl tags 2 failover_priority=200 clonefrom=false",
-      does: "Prefer node 2, and copy from others",
-    },
-  ],
-  options: {},
-  args: {
-    node: requiredArgument(NODE_TYPE, "The node's ID or name"),
-    tags: restArguments("KEY=VALUE", "Tags to set; else they are shown"),
+export const HBA_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl hba",
+    summary: "Who may log in: the pg_hba rules of all members",
+    examples: { "pgraft ctl hba list": "List the rules" },
   },
-  run: async ({ args: { node, tags } }, session) => {
-    if (tags.length === 0) return await showTags(session, node);
-    const given = Object.fromEntries(tags.map(readTag));
-    const answer = await session.client.call(TAGS_RESPONSE, {
-      method: "PUT",
-      path: `/v1/nodes/${node}/tags`,
-      body: await resolveNodeNames(session.client, given),
-      isIdempotent: true,
-    });
-    await printSuccess(
-      session,
-      answer,
-      tagsText(node, answer.tags),
-    );
-    return EXIT.ok;
-  },
-});
+  ctlCommand({
+    path: "ctl hba list",
+    summary: "List the rules in order; the first that matches decides",
+    examples: { "pgraft ctl hba list": "List them" },
+    run: async (_call, session) => {
+      const rules = rulesOf(await fetchConfig(session, null));
+      const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
+      await session.printTable({ rules }, ["NAME", "RULE"], rows);
+    },
+  }),
+  ctlCommand({
+    path: "ctl hba add",
+    summary: "Add a rule on all nodes, after PostgreSQL has checked it",
+    examples: {
+      "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'":
+        "Add a rule at the end",
+    },
+    options: {
+      before: valueOption(textType("NAME"), "Put it before this rule"),
+    },
+    args: {
+      name: NAME_ARGUMENT,
+      rule: requiredArgument(
+        textType("RULE"),
+        "A line of pg_hba.conf, in quotes",
+      ),
+    },
+    run: async ({ options: { before }, args: { name, rule } }, session) => {
+      const config = await fetchConfig(session, null);
+      const rules = rulesOf(config);
+      if (rules.some((one) => one.name === name)) {
+        throw commandFailure(
+          `The rule ${
+            quoteInput(name)
+          } exists; pgraft ctl config edit changes it`,
+        );
+      }
+      const earlier = before === null
+        ? rules
+        : rules.slice(0, positionOf(rules, before));
+      const body = {
+        hba: { [name]: rule },
+        hba_order: [...earlier.map((one) => one.name), name],
+      };
+      return await submitConfigChange(session, "/v1/config", body, {
+        expect: config.version,
+      });
+    },
+  }),
+  ctlCommand({
+    path: "ctl hba remove",
+    summary: "Remove a rule on all nodes; open sessions stay",
+    examples: {
+      "pgraft ctl hba remove office": "Show the rule, ask, and remove it",
+    },
+    options: CONFIRM_OPTIONS,
+    args: { name: NAME_ARGUMENT },
+    run: async ({ options, args: { name } }, session) => {
+      const config = await fetchConfig(session, null);
+      const rules = rulesOf(config);
+      const found = rules[positionOf(rules, name)];
+      const line = `This rule would no longer apply to new sessions: ${
+        found?.rule ?? HIDDEN_VALUE
+      }`;
+      if (!await session.mayProceed(options, [line])) return;
+      return await submitConfigChange(session, "/v1/config", {
+        hba: { [name]: null },
+      }, { expect: config.version });
+    },
+  }),
+];
 
 /** The commands that configure failover. */
 export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
-  PAUSE,
-  RESUME,
-  MODE,
-  SET_LAG,
-  TAGS,
+  ctlCommand({
+    path: "ctl pause",
+    summary: "Suspend failover: replace no primary, change no rule",
+    about: [
+      "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
+      "Switchover and failover by command still work; standbys are still kept streaming.",
+    ],
+    examples: { "pgraft ctl pause": "Before work on the machines" },
+    options: { wait: ALWAYS_WAIT_OPTION },
+    run: (_call, session) => setPaused(session, true),
+  }),
+  ctlCommand({
+    path: "ctl resume",
+    summary: "Resume automatic failover after a pause",
+    examples: { "pgraft ctl resume": "After work on the machines" },
+    options: { wait: ALWAYS_WAIT_OPTION },
+    run: (_call, session) => setPaused(session, false),
+  }),
+  ctlCommand({
+    path: "ctl mode",
+    aliases: ["ctl replication set-mode", "ctl set replication-mode"],
+    summary:
+      "Show or set how many standbys must flush a commit before it is acknowledged",
+    about: [
+      [
+        "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
+        "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
+        "strict  Like quorum, but commits wait if no standby is available",
+        "off     No standby: a failover may lose the latest acknowledged commits",
+      ].join("\n"),
+      "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
+      "of the configuration (pgraft ctl config history).",
+    ],
+    examples: {
+      "pgraft ctl mode": "Show it",
+      "pgraft ctl mode strict": "Block commits while no standby is available",
+    },
+    args: {
+      mode: optionalArgument(
+        choiceType("MODE", MODES),
+        "quorum (or sync), strict, or off (or async)",
+      ),
+    },
+    run: async ({ args: { mode: word } }, session) => {
+      if (word === null) return await showMode(session);
+      const mode = word === "sync" ? "quorum" : word === "async" ? "off" : word;
+      const answer = await session.client.put(
+        SYNC_MODE_RESPONSE,
+        "/v1/synchronous-mode",
+        { mode, author: currentAuthor(session) },
+        { isIdempotent: true },
+      );
+      await session.printSuccess(answer, `The mode is ${mode}`);
+      if (mode === "off") {
+        await session.note(
+          "In mode off a failover may lose acknowledged commits",
+        );
+      }
+    },
+  }),
+  ctlCommand({
+    path: "ctl replication set-lag",
+    aliases: ["ctl set lag-threshold"],
+    summary:
+      "Set how far behind a standby may be and still take over in mode off",
+    examples: {
+      "pgraft ctl replication set-lag 16MB":
+        "Lose at most about 16 MB in a failover",
+    },
+    args: {
+      size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit"),
+    },
+    run: ({ args: { size } }, session) =>
+      submitConfigChange(session, "/v1/config", {
+        cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size },
+      }),
+  }),
+  ctlCommand({
+    path: "ctl tags",
+    summary: "Show or set what a node with PostgreSQL may be used for",
+    about: [
+      [
+        "nofailover         Is never promoted, but still confirms commits and serves WAL",
+        "noloadbalance      Gets no readers from the routers",
+        "nosync             Is never a synchronous standby",
+        "clonefrom          While it streams, others copy from it rather than from the primary",
+        "cascade_from       The standby to stream from; the node is then not a synchronous standby",
+        "failover_priority  0 to 1000, default 100: among nodes with the same data the highest wins",
+      ].join("\n"),
+      "Tags that are not named stay as they are.",
+    ],
+    examples: {
+      "pgraft ctl tags 3": "Show the tags of node 3",
+      "pgraft ctl tags 3 nofailover=true": "Node 3 shall never be the primary",
+      "pgraft ctl tags 2 failover_priority=200 clonefrom=false":
+        "Prefer node 2, and copy from others",
+    },
+    args: {
+      node: NODE_ARGUMENT,
+      tags: restArguments("KEY=VALUE", "Tags to set; else they are shown"),
+    },
+    run: async ({ args: { node, tags } }, session) => {
+      if (tags.length === 0) return await showTags(session, node);
+      const given = Object.fromEntries(tags.map(readTag));
+      const answer = await session.client.put(
+        TAGS_RESPONSE,
+        `/v1/nodes/${node}/tags`,
+        await resolveNodeNames(session.client, given),
+        { isIdempotent: true },
+      );
+      await session.printSuccess(answer, tagsText(node, answer.tags));
+    },
+  }),
 ];

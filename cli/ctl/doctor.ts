@@ -1,5 +1,4 @@
-import * as v from "valibot";
-import { invariant, messageOf, pause, systemClock } from "../../base/mod.ts";
+import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import {
   BUG_REPORT_RESPONSE,
   type DiagnosisJson,
@@ -20,27 +19,22 @@ import {
   flagOption,
   optionalArgument,
   optionWithDefault,
+  type Outcome,
   wholeNumberType,
 } from "../command.ts";
 import {
   CommandFailure,
+  commandFailure,
   escapeLine,
   escapeLines,
   EXIT,
+  formatLines,
   wrapText,
 } from "../io.ts";
-import { formatQuery } from "./client.ts";
+import { ApiFailure, formatQuery } from "./client.ts";
 import { inspectMembers, PLAIN_COLUMNS } from "./inspect.ts";
-import { formatData, formatStreamItem } from "./output.ts";
-import { ApiFailure } from "./problem.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  NODE_TYPE,
-  printNote,
-  printResult,
-  printSuccess,
-} from "./session.ts";
+import { formatData } from "./output.ts";
+import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
 
 const STYLES = {
   ok: "green",
@@ -50,87 +44,6 @@ const STYLES = {
 } as const;
 const NAME_COLUMNS = 14;
 
-const DOCTOR: CliCommand = ctlCommand({
-  path: "ctl doctor",
-  aliases: ["ctl bootstrap validate"],
-  summary: "Find what will cause trouble later, and say how to mend it",
-  about: [
-    "It checks versions, disks, clocks, limits, pg_hba rules, certificates, slots, settings, and whether each member " +
-    "reaches each other. It changes nothing, and exits with 1 if it finds a problem.",
-    "Run a suggested command on the machine of the member that the finding names, and fill in the words in capitals.",
-  ],
-  examples: [{ line: "pgraft ctl doctor", does: "Check all members" }],
-  options: {
-    strict: flagOption({ help: "Exit with 1 unless every check is ok" }),
-  },
-  args: {},
-  run: async ({ options }, session) => {
-    const { checks } = await inspectMembers(
-      session,
-      DOCTOR_RESPONSE,
-      "/v1/doctor",
-    );
-    const lines = checks.flatMap(({ name, status, findings }) => [
-      escapeLine(name).padEnd(NAME_COLUMNS) +
-      session.paint(STYLES[status] ?? "red", escapeLine(status)),
-      ...findingLines(findings),
-    ]);
-    await printResult(session, { checks }, lines.join("\n"));
-    const fails = checks.some(({ status }) =>
-      options.strict ? status !== "ok" : status === "problem"
-    );
-    return fails ? EXIT.failure : EXIT.ok;
-  },
-});
-
-const REPORT: CliCommand = ctlCommand({
-  path: "ctl report",
-  summary: "Write one file for a bug report, with secrets redacted",
-  about: [
-    "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +
-    "and last log lines. One running node is enough; the file names the members that did not answer.",
-    "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, the names of roles and databases, " +
-    "and what your own functions RAISE are not: read the file before you publish it.",
-  ],
-  examples: [{
-    line: "pgraft ctl report",
-    does: "Write pgraft-report-TIME.json",
-  }],
-  options: { noLogs: flagOption({ help: "Leave the logs out" }) },
-  args: {
-    file: optionalArgument(FILE_TYPE, "A new file, or - for standard output"),
-  },
-  run: async ({ options, args }, session) => {
-    const { io, output } = session;
-    const report = await inspectMembers(
-      session,
-      BUG_REPORT_RESPONSE,
-      options.noLogs ? "/v1/report?lines=0" : "/v1/report",
-    );
-    const { missing } = report;
-    for (const why of missing) {
-      await printNote(session, `Not in the report: ${why}`);
-    }
-    if (args.file === "-") {
-      await io.out(formatData(output === "table" ? "json" : output, report));
-      return EXIT.ok;
-    }
-    const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
-    const file = args.file ?? `pgraft-report-${time}.json`;
-    await writeNewFile(file, formatData("json", report));
-    await printSuccess(
-      session,
-      { file, missing },
-      `Wrote ${escapeLine(file)}; read it before you publish it`,
-    );
-    return EXIT.ok;
-  },
-});
-
-/** The commands that examine the whole cluster. */
-export const DOCTOR_COMMANDS: readonly CliCommand[] = [DOCTOR, REPORT];
-
-const DEFAULT_LINES = 50;
 const FOLLOW_INTERVAL_MS = 250;
 /** Waiting does not mend a revoked token or a removed member. */
 const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
@@ -162,32 +75,27 @@ async function writeNewFile(file: string, text: string): Promise<void> {
   try {
     await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
   } catch (error) {
-    throw new CommandFailure(
+    throw commandFailure(
       `The report can't be written: ${messageOf(error)}`,
-      EXIT.failure,
-      ["Name a file that does not exist yet, or - for standard output"],
+      "Name a file that does not exist yet, or - for standard output",
     );
   }
 }
 
 async function printLines(
-  { io, output }: CtlSession,
+  session: CtlSession,
   lines: readonly string[],
 ): Promise<void> {
-  await io.out(
-    lines.map((line) =>
-      output === "table"
-        ? `${escapeLines(line)}\n`
-        : formatStreamItem(output, { line })
-    ).join(""),
-  );
+  for (const line of lines) {
+    await session.printItem({ line }, formatLines(line));
+  }
 }
 
 async function followLog(
   session: CtlSession,
   start: string,
   read: (after: string) => Promise<LogPageJson>,
-): Promise<number> {
+): Outcome {
   const { signal } = session;
   let cursor = start;
   let isAway = false;
@@ -197,14 +105,13 @@ async function followLog(
         FINAL_STATUSES.includes(error.problem.status);
       if (isFinal || !(error instanceof CommandFailure)) throw error;
       if (!isAway && !signal.aborted) {
-        await printNote(session, `${error.message}; retrying until Ctrl-C`);
+        await session.note(`${error.message}; retrying until Ctrl-C`);
       }
       return null;
     });
     isAway = page === null;
     if (page?.gap) {
-      await printNote(
-        session,
+      await session.note(
         "Lines may be missing here: the node restarted, or logged faster than this could read",
       );
     }
@@ -215,7 +122,6 @@ async function followLog(
   return EXIT.interrupted;
 }
 
-/** `pgraft ctl logs`. */
 export const LOGS_COMMAND: CliCommand = ctlCommand({
   path: "ctl logs",
   aliases: ["ctl show logs", "ctl nodes logs"],
@@ -224,46 +130,36 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
     "An agent remembers its last 1000 lines since its start; older ones are in its journal or log file. " +
     "Of PostgreSQL's log, the last megabyte is at hand. Logs may hold statements, so this needs the right to administer.",
   ],
-  examples: [
-    {
-      line: "pgraft ctl logs 2",
-      does: "Print the last lines of node 2's agent",
-    },
-    {
-      line: "pgraft ctl logs 2 --postgresql --follow",
-      does: "Follow its PostgreSQL",
-    },
-  ],
+  examples: {
+    "pgraft ctl logs 2": "Print the last lines of node 2's agent",
+    "pgraft ctl logs 2 --postgresql --follow": "Follow its PostgreSQL",
+  },
   options: {
-    postgresql: flagOption({
+    postgresql: flagOption("PostgreSQL's log instead of the agent's", {
       short: "p",
-      help: "PostgreSQL's log instead of the agent's",
     }),
     lines: optionWithDefault(
       wholeNumberType("N", 0, MAX_LOG_PAGE_LINES),
-      DEFAULT_LINES,
-      {
-        short: "n",
-        help: "How many past lines to print",
-        fallback: `default ${DEFAULT_LINES}`,
-      },
+      "50",
+      "How many past lines to print",
+      { short: "n" },
     ),
-    follow: flagOption({
-      short: "f",
-      help: "Print new lines until Ctrl-C, also across the node's restarts",
-    }),
+    follow: flagOption(
+      "Print new lines until Ctrl-C, also across the node's restarts",
+      { short: "f" },
+    ),
   },
   args: {
     node: optionalArgument(NODE_TYPE, "The node; default the contacted one"),
   },
   run: async ({ options, args }, session) => {
-    const { client, io, output } = session;
+    const { client, output } = session;
     const id = args.node ??
       (await client.get(STATUS_RESPONSE, "/v1/status")).id;
     const read = (after: string | null): Promise<LogPageJson> => {
       const query = formatQuery({
-        postgresql: options.postgresql ? "true" : null,
-        lines: String(after === null ? options.lines : MAX_LOG_PAGE_LINES),
+        postgresql: options.postgresql,
+        lines: after === null ? options.lines : MAX_LOG_PAGE_LINES,
         after,
       });
       return inspectMembers(
@@ -274,13 +170,10 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
     };
     const { lines, cursor, gap } = await read(null);
     if (gap) {
-      await printNote(
-        session,
-        "Older lines can be read only on the node's machine",
-      );
+      await session.note("Older lines can be read only on the node's machine");
     }
     if (options.follow || output === "table") await printLines(session, lines);
-    else await io.out(formatData(output, { lines }));
+    else await session.print({ lines });
     return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
   },
 });
@@ -288,7 +181,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
 async function showOrSetLevel(
   session: CtlSession,
   level: string | null,
-): Promise<number> {
+): Outcome {
   const path = "/v1/log-level";
   const answer = await session.client.call(
     LOG_LEVEL_RESPONSE,
@@ -302,8 +195,7 @@ async function showOrSetLevel(
   );
   const words =
     `The node logs at level ${answer.level}; configured is ${answer.configured}`;
-  await printSuccess(session, answer, words);
-  return EXIT.ok;
+  await session.printSuccess(answer, words);
 }
 
 /** The commands for the contacted node's log level and metrics. */
@@ -315,17 +207,10 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
       "The level applies until the node's process ends, whatever the configuration says; " +
       "`configured` goes back to that.",
     ],
-    examples: [
-      {
-        line: "pgraft ctl log-level debug",
-        does: "Log what helps to find a fault",
-      },
-      {
-        line: "pgraft ctl log-level configured",
-        does: "Log as configured again",
-      },
-    ],
-    options: {},
+    examples: {
+      "pgraft ctl log-level debug": "Log what helps to find a fault",
+      "pgraft ctl log-level configured": "Log as configured again",
+    },
     args: {
       level: optionalArgument(LEVEL_TYPE, "The level; else it is shown"),
     },
@@ -334,20 +219,11 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl metrics",
     summary: "Print the contacted node's metrics in Prometheus's format",
-    examples: [{
-      line: "pgraft ctl metrics --json",
-      does: "Print them as a list of samples",
-    }],
-    options: {},
-    args: {},
+    examples: {
+      "pgraft ctl metrics --json": "Print them as a list of samples",
+    },
     run: async (_call, session) => {
-      const stream = await session.client.call(v.unknown(), {
-        method: "GET",
-        path: "/metrics",
-        isIdempotent: true,
-        isStream: true,
-      });
-      invariant(stream instanceof ReadableStream, "the metrics have a body");
+      const stream = await session.client.stream("/metrics");
       const text = await new Response(
         stream.pipeThrough(new TransformStream(), {
           signal: AbortSignal.any([
@@ -359,8 +235,7 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
       const samples = [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map((
         [, name, labels = "", value],
       ) => ({ name, labels, value: Number(value) }));
-      await printResult(session, { samples }, escapeLines(text.trimEnd()));
-      return EXIT.ok;
+      await session.print({ samples }, escapeLines(text.trimEnd()));
     },
   }),
   ctlCommand({
@@ -370,22 +245,90 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
       "Gauges are not reset, nor are the values of other components: Raft's indexes, " +
       "the router's sessions, the process.",
     ],
-    examples: [{
-      line: "pgraft ctl metrics reset",
-      does: "Before something is measured",
-    }],
-    options: {},
-    args: {},
+    examples: { "pgraft ctl metrics reset": "Before something is measured" },
     run: async (_call, session) => {
-      const answer = await session.client.call(METRICS_RESET_RESPONSE, {
-        method: "POST",
-        path: "/v1/metrics/reset",
-        body: {},
-        isIdempotent: true,
-        isLocal: true,
-      });
-      await printSuccess(session, answer, "The node's counters were reset");
-      return EXIT.ok;
+      const answer = await session.client.post(
+        METRICS_RESET_RESPONSE,
+        "/v1/metrics/reset",
+        {},
+        { isIdempotent: true, isLocal: true },
+      );
+      await session.printSuccess(answer, "The node's counters were reset");
+    },
+  }),
+];
+
+/** The commands that examine the whole cluster. */
+export const DOCTOR_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl doctor",
+    aliases: ["ctl bootstrap validate"],
+    summary: "Find what will cause trouble later, and say how to mend it",
+    about: [
+      "It checks versions, disks, clocks, limits, pg_hba rules, certificates, slots, settings, and whether each member " +
+      "reaches each other. It changes nothing, and exits with 1 if it finds a problem.",
+      "Run a suggested command on the machine of the member that the finding names, and fill in the words in capitals.",
+    ],
+    examples: { "pgraft ctl doctor": "Check all members" },
+    options: {
+      strict: flagOption("Exit with 1 unless every check is ok"),
+    },
+    run: async ({ options }, session) => {
+      const { checks } = await inspectMembers(
+        session,
+        DOCTOR_RESPONSE,
+        "/v1/doctor",
+      );
+      const lines = checks.flatMap(({ name, status, findings }) => [
+        escapeLine(name).padEnd(NAME_COLUMNS) +
+        session.paint(STYLES[status] ?? "red", escapeLine(status)),
+        ...findingLines(findings),
+      ]);
+      await session.print({ checks }, lines);
+      const fails = checks.some(({ status }) =>
+        options.strict ? status !== "ok" : status === "problem"
+      );
+      return fails ? EXIT.failure : EXIT.ok;
+    },
+  }),
+  ctlCommand({
+    path: "ctl report",
+    summary: "Write one file for a bug report, with secrets redacted",
+    about: [
+      "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +
+      "and last log lines. One running node is enough; the file names the members that did not answer.",
+      "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, the names of roles and databases, " +
+      "and what your own functions RAISE are not: read the file before you publish it.",
+    ],
+    examples: { "pgraft ctl report": "Write pgraft-report-TIME.json" },
+    options: { noLogs: flagOption("Leave the logs out") },
+    args: {
+      file: optionalArgument(FILE_TYPE, "A new file, or - for standard output"),
+    },
+    run: async ({ options, args }, session) => {
+      const { io, output } = session;
+      const report = await inspectMembers(
+        session,
+        BUG_REPORT_RESPONSE,
+        options.noLogs ? "/v1/report?lines=0" : "/v1/report",
+      );
+      const { missing } = report;
+      for (const why of missing) {
+        await session.note(`Not in the report: ${why}`);
+      }
+      if (args.file === "-") {
+        await io.out(
+          await formatData(output === "table" ? "json" : output, report),
+        );
+        return;
+      }
+      const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
+      const file = args.file ?? `pgraft-report-${time}.json`;
+      await writeNewFile(file, await formatData("json", report));
+      await session.printSuccess(
+        { file, missing },
+        `Wrote ${escapeLine(file)}; read it before you publish it`,
+      );
     },
   }),
 ];

@@ -24,8 +24,7 @@ import { escapeLine } from "../io.ts";
 import { formatQuery, parseEventData } from "./client.ts";
 import { KEY_WATCH_OPTIONS, watchKeys } from "./kv.ts";
 import { fetchNodeTable, fetchReplication } from "./nodes.ts";
-import { formatStreamItem } from "./output.ts";
-import { ctlCommand, type CtlSession, printNote } from "./session.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 import { fetchClusterStatus } from "./status.ts";
 import {
   followEventStream,
@@ -34,7 +33,6 @@ import {
   type WatchOutput,
 } from "./watch.ts";
 
-const DEFAULT_LAST = 10;
 /** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
@@ -58,18 +56,19 @@ function noteOf(event: StreamEvent): string | null {
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
-  const { io, output } = session;
-  if (output !== "table") {
-    const data = parseEventData(v.object({}), event);
-    const line = { event: event.event, id: event.id, ...data };
-    return await io.out(formatStreamItem(output, line));
+  if (session.output !== "table") {
+    return await session.printItem({
+      event: event.event,
+      id: event.id,
+      ...parseEventData(v.object({}), event),
+    });
   }
   const message = noteOf(event);
-  if (message === null) await io.out(`${lineOf(event)}\n`);
-  else await printNote(session, escapeLine(message));
+  await (message === null
+    ? session.io.out(`${lineOf(event)}\n`)
+    : session.note(escapeLine(message)));
 }
 
-/** `pgraft ctl events`. */
 export const EVENTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl events",
   summary: "Follow what happens on a node and in its cluster",
@@ -79,47 +78,34 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
     "With --json: a line of JSON for each event.",
     `Kinds: ${EVENT_KINDS.join(", ")}.`,
   ],
-  examples: [
-    { line: "pgraft ctl events", does: "Print the last 10, then each new one" },
-    {
-      line: "pgraft ctl events --kind leader --kind primary --json",
-      does: "Follow changes of leader and primary, for a program",
-    },
-    {
-      line: "pgraft ctl events --last 1000 --once",
-      does: "Print the stored events and exit",
-    },
-  ],
-  options: {
-    last: optionWithDefault(wholeNumberType("N", 0, MAX_EVENTS), DEFAULT_LAST, {
-      short: "n",
-      help: "How many past events to print first",
-      fallback: `default ${DEFAULT_LAST}`,
-    }),
-    kind: listOption(choiceType("KIND", EVENT_KINDS), {
-      help: "Only events of this kind; may be given more than once",
-      fallback: "default all",
-    }),
-    once: flagOption({ help: "Exit after the past events" }),
+  examples: {
+    "pgraft ctl events": "Print the last 10, then each new one",
+    "pgraft ctl events --kind leader --kind primary --json":
+      "Follow changes of leader and primary, for a program",
+    "pgraft ctl events --last 1000 --once": "Print the stored events and exit",
   },
-  args: {},
+  options: {
+    last: optionWithDefault(
+      wholeNumberType("N", 0, MAX_EVENTS),
+      "10",
+      "How many past events to print first",
+      { short: "n" },
+    ),
+    kind: listOption(
+      choiceType("KIND", EVENT_KINDS),
+      "Only events of this kind; may be given more than once",
+      { fallback: "default all" },
+    ),
+    once: flagOption("Exit after the past events"),
+  },
   run: ({ options: { last, kind, once } }, session) => {
-    let lastEventId: string | null = null;
-    const query = formatQuery({
-      last: String(last),
-      kinds: kind.length === 0 ? null : kind.join(","),
-      once: once ? "true" : null,
-    });
-    return followEventStream(session, {
-      path: () => `/v1/events${query}`,
-      lastEventId: () => lastEventId,
+    const query = formatQuery({ last, kinds: kind.join(",") || null, once });
+    return followEventStream(
+      session,
+      `/v1/events${query}`,
+      (event) => print(session, event),
       once,
-      onEvent: async (event) => {
-        await print(session, event);
-        lastEventId = event.id ?? lastEventId;
-        return null;
-      },
-    });
+    );
   },
 });
 
@@ -133,7 +119,6 @@ const VIEWS: ReadonlyMap<
   ["replication", fetchReplication],
 ]);
 
-/** `pgraft ctl watch`. */
 export const WATCH_COMMAND: CliCommand = ctlCommand({
   path: "ctl watch",
   aliases: ["ctl monitor"],
@@ -142,17 +127,13 @@ export const WATCH_COMMAND: CliCommand = ctlCommand({
   about: [
     "Without a terminal, each frame is a line of JSON. With a key prefix or an option for keys, it is pgraft ctl kv watch.",
   ],
-  examples: [
-    { line: "pgraft ctl watch", does: "Refresh until Ctrl-C" },
-    {
-      line: "pgraft ctl watch replication --count 10 --interval 1",
-      does: "Sample the lag ten times",
-    },
-  ],
+  examples: {
+    "pgraft ctl watch": "Refresh until Ctrl-C",
+    "pgraft ctl watch replication --count 10 --interval 1":
+      "Sample the lag ten times",
+  },
   options: {
-    count: valueOption(wholeNumberType("N", 1), {
-      help: "End after this many frames",
-    }),
+    count: valueOption(wholeNumberType("N", 1), "End after this many frames"),
     interval: WATCH_INTERVAL_OPTION,
     ...KEY_WATCH_OPTIONS,
   },

@@ -8,11 +8,10 @@ import {
 } from "../../server/ha/schemas.ts";
 import {
   type CliCommand,
-  optionalArgument,
   optionWithDefault,
   wholeNumberType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { compact, escapeLine } from "../io.ts";
 import {
   formatCell,
   formatUtc,
@@ -20,13 +19,16 @@ import {
   tableLinesWithout,
   WIDE_OPTION,
 } from "./output.ts";
-import { FAILOVER_PHASES, serviceLines } from "./postgres.ts";
-import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
+import { FAILOVER_PHASES, noDataMember, serviceLines } from "./postgres.ts";
+import {
+  ctlCommand,
+  type CtlSession,
+  OPTIONAL_NODE_ARGUMENT,
+} from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The number of history records that a node keeps. */
 const MAX_LIMIT = 100;
-const DEFAULT_LIMIT = 20;
 
 /** What the phases mean. */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
@@ -40,15 +42,15 @@ const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
 function phaseLine(answer: ExplainJson): string {
   const { phase, epoch } = answer;
   const words = PHASE_DESCRIPTIONS.get(phase);
-  return escapeLine([
-    `Phase ${phase}`,
-    ...(epoch === 0 ? [] : [` of epoch ${epoch}`]),
-    ...(words === undefined ? [] : [`: ${words}`]),
-    `; mode ${answer.mode}`,
-    ...(answer.paused
-      ? ["; paused: a primary that is lost is not replaced"]
-      : []),
-  ].join(""));
+  return escapeLine(
+    compact([
+      `Phase ${phase}`,
+      epoch !== 0 && ` of epoch ${epoch}`,
+      words !== undefined && `: ${words}`,
+      `; mode ${answer.mode}`,
+      answer.paused && "; paused: a primary that is lost is not replaced",
+    ]).join(""),
+  );
 }
 
 function section(title: string, lines: readonly string[]): string[] {
@@ -77,42 +79,26 @@ function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
   ].join("\n");
 }
 
-function filterByNode(answer: ExplainJson, node: number): ExplainJson {
-  const isOf = (one: FindingJson): boolean => one.member === node;
-  const members = answer.members.filter(isOf);
-  if (members.length === 0) {
-    throw new CommandFailure(
-      `Node ${node} is not a member with PostgreSQL`,
-      EXIT.failure,
-      ["pgraft ctl status shows which members are there"],
-    );
-  }
-  const findings = answer.findings.filter(isOf);
-  return { ...answer, members, findings };
-}
-
 async function fetchExplanation(
   session: CtlSession,
   node: number | null,
 ): Promise<WatchOutput> {
   const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
   if (node === null) {
-    return {
-      body: answer,
-      text: formatExplanation(answer, session),
-      exitCode: EXIT.ok,
-    };
+    return { body: answer, text: formatExplanation(answer, session) };
   }
-  const body = filterByNode(answer, node);
-  const lines = [
-    ...body.members,
-    ...body.findings,
+  const isOwn = ({ member }: FindingJson): boolean => member === node;
+  const [members, findings] = [
+    answer.members.filter(isOwn),
+    answer.findings.filter(isOwn),
   ];
-  const text = lines.map(findingText).join("\n");
-  return { body, text, exitCode: EXIT.ok };
+  if (members.length === 0) throw noDataMember(node);
+  return {
+    body: { ...answer, members, findings },
+    text: [...members, ...findings].map(findingText),
+  };
 }
 
-/** `pgraft ctl explain`. */
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
   path: "ctl explain",
   aliases: ["ctl failover status"],
@@ -121,12 +107,12 @@ export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
     "Shows what the contacted node knows, and what it would do next as the leader. With NODE: only what " +
     "concerns that node.",
   ],
-  examples: [
-    { line: "pgraft ctl explain", does: "Why is there no primary?" },
-    { line: "pgraft ctl explain 3", does: "Why is node 3 not the primary?" },
-  ],
+  examples: {
+    "pgraft ctl explain": "Why is there no primary?",
+    "pgraft ctl explain 3": "Why is node 3 not the primary?",
+  },
   options: { watch: WATCH_OPTION },
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
+  args: { node: OPTIONAL_NODE_ARGUMENT },
   run: ({ options: { watch }, args: { node } }, session) =>
     printOrWatch(session, watch, () => fetchExplanation(session, node)),
 });
@@ -141,10 +127,6 @@ const COLUMNS = [
   "GAP",
   ...FAILOVER_PHASES.map((phase) => phase.toUpperCase()),
 ];
-
-function nodeText(id: number): string {
-  return id === 0 ? "-" : String(id);
-}
 
 /** What a change of primary has left behind: first what may have been acknowledged, then what never was. */
 function discardedLines(
@@ -188,8 +170,8 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
     formatCell(record.epoch),
     formatUtc(record.lost_at_ms),
     record.kind,
-    nodeText(record.from),
-    nodeText(record.to),
+    formatCell(record.from || null),
+    formatCell(record.to || null),
     record.reason,
     formatCell(record.gap_ms),
     ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
@@ -219,12 +201,10 @@ async function fetchHistory(
   ];
   return {
     body: { ...answer, history },
-    text: lines.join("\n"),
-    exitCode: EXIT.ok,
+    text: lines,
   };
 }
 
-/** `pgraft ctl history`. */
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
   aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
@@ -236,27 +216,21 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
     'primary. "Discarded, never acknowledged" is harmless: no client was told that it had committed. ' +
     '"Possibly lost" is not.',
   ],
-  examples: [
-    { line: "pgraft ctl history", does: "List the latest changes" },
-    {
-      line: "pgraft ctl history --limit 1 --json",
-      does: "Print all details of the latest change",
-    },
-  ],
+  examples: {
+    "pgraft ctl history": "List the latest changes",
+    "pgraft ctl history --limit 1 --json":
+      "Print all details of the latest change",
+  },
   options: {
     limit: optionWithDefault(
       wholeNumberType("N", 1, MAX_LIMIT),
-      DEFAULT_LIMIT,
-      {
-        short: "n",
-        help: "How many to list",
-        fallback: `default ${DEFAULT_LIMIT}`,
-      },
+      "20",
+      "How many to list",
+      { short: "n" },
     ),
     watch: WATCH_OPTION,
     wide: WIDE_OPTION,
   },
-  args: {},
   run: ({ options: { limit, watch, wide } }, session) =>
     printOrWatch(session, watch, () => fetchHistory(session, limit, wide)),
 });

@@ -16,16 +16,14 @@ import {
   requiredArgument,
   wholeNumberType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
-import { confirmAction, YES_OPTION } from "./change.ts";
+import { commandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
 import { formatQuery } from "./client.ts";
 import { tableLines } from "./output.ts";
 import {
   ctlCommand,
   type CtlSession,
   NODE_TYPE,
-  printResult,
-  printSuccess,
+  YES_OPTION,
 } from "./session.ts";
 
 /** The width of output that does not follow a terminal's. */
@@ -43,12 +41,7 @@ export async function inspectMembers<S extends v.GenericSchema>(
   schema: S,
   path: string,
 ): Promise<JsonOf<S>> {
-  return await client.call(schema, {
-    method: "GET",
-    path,
-    isIdempotent: true,
-    isLong: true,
-  });
+  return await client.get(schema, path, { isLong: true });
 }
 
 /** Escapes untrusted text, and cuts it to a number of columns. */
@@ -92,7 +85,6 @@ export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
   );
 }
 
-/** `pgraft ctl replication slots`. */
 export const SLOTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl replication slots",
   summary: "List the replication slots, and the WAL that they keep",
@@ -100,29 +92,20 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
     "pgraft_N is the slot for node N. Standbys hold such slots ready for a failover, so these are inactive. " +
     "SAFE FOR is how much more WAL may be written before a slot is lost. It exits with 1 if a member could not be asked.",
   ],
-  examples: [{
-    line: "pgraft ctl replication slots",
-    does: "List those of all members",
-  }],
-  options: {},
+  examples: { "pgraft ctl replication slots": "List those of all members" },
   args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
   run: async ({ args }, session) => {
-    const query = formatQuery({ node: args.node?.toString() ?? null });
+    const query = formatQuery({ node: args.node });
     const { slots, missing } = await inspectMembers(
       session,
       SLOTS_RESPONSE,
       `/v1/slots${query}`,
     );
-    await printResult(
-      session,
-      { slots },
-      slotLines(slots, session.paint).join("\n"),
-    );
-    if (missing.length === 0) return EXIT.ok;
-    throw new CommandFailure(
+    await session.print({ slots }, slotLines(slots, session.paint));
+    if (missing.length === 0) return;
+    throw commandFailure(
       "The list is incomplete",
-      EXIT.failure,
-      missing.map(({ why }) => why),
+      ...missing.map(({ why }) => why),
     );
   },
 });
@@ -174,14 +157,10 @@ export async function sendSessionOrder(
   const [start, subject] = kind === "cancel"
     ? [target.statement_start ?? "", `The statement of session ${pid}`]
     : [target.session_start, `Session ${pid}`];
-  const body = await client.call(SIGNAL_RESPONSE, {
-    method: "POST",
-    path: `/v1/nodes/${id}/${kind}`,
-    body: { pid, start },
-    isIdempotent: false,
-    isLocal: true,
-    checkCommand: `pgraft ctl top ${id} --count 1`,
-  });
+  const body = await client.post(SIGNAL_RESPONSE, `/v1/nodes/${id}/${kind}`, {
+    pid,
+    start,
+  }, { isLocal: true, checkCommand: `pgraft ctl top ${id} --count 1` });
   const outcome = body.ended
     ? "has ended"
     : "got the signal, but has not ended yet";
@@ -205,10 +184,9 @@ async function findSession(
     `/v1/sessions?node=${node}&pid=${pid}`,
   );
   if (found) return found;
-  throw new CommandFailure(
+  throw commandFailure(
     missing[0]?.why ?? `No client of node ${node} has the PID ${pid}`,
-    EXIT.failure,
-    ["Nothing was done; pgraft ctl top lists the sessions"],
+    "Nothing was done; pgraft ctl top lists the sessions",
   );
 }
 
@@ -224,13 +202,12 @@ function signalCommand(
       about,
       "It exits with 4 if the signal has had no effect after 2 s.",
     ],
-    examples: [{
-      line: `pgraft ctl ${kind} 2 4711 --yes`,
-      does: "For the PID 4711 on node 2",
-    }],
+    examples: {
+      [`pgraft ctl ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2",
+    },
     options: {
       yes: YES_OPTION,
-      dryRun: flagOption({ help: "Only say what would happen" }),
+      dryRun: flagOption("Only say what would happen"),
     },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
@@ -243,22 +220,21 @@ function signalCommand(
       const order = { kind, target: await findSession(session, node, pid) };
       const plan = describeSessionOrder(order);
       if (options.dryRun) {
-        await printResult(session, {
+        await session.print({
           dry_run: true,
           plan,
           session: order.target,
-        }, plan.join("\n"));
+        }, plan);
         return EXIT.ok;
       }
-      await confirmAction(session, { lines: plan, yes: options.yes });
+      await session.mayProceed(options, plan);
       const { body, lines } = await sendSessionOrder(session, order);
-      await printSuccess(session, body, lines.join("\n"));
+      await session.printSuccess(body, lines);
       return body.ended ? EXIT.ok : EXIT.unknown;
     },
   });
 }
 
-/** `pgraft ctl cancel` and `terminate`. */
 export const SIGNAL_COMMANDS: readonly CliCommand[] = [
   signalCommand(
     "cancel",

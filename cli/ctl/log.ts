@@ -14,8 +14,6 @@ import {
 import type { JsonOf } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   flagOption,
   optionalArgument,
   optionWithDefault,
@@ -24,28 +22,19 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { type CtlClient, formatQuery } from "./client.ts";
-import { formatCell, formatStreamItem } from "./output.ts";
+import { ApiFailure, type CtlClient, formatQuery } from "./client.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
   FILE_OPTION,
   formatPayload,
-  payloadField,
   printPayload,
   readPayload,
   STALE_OPTION,
-} from "./payload.ts";
-import { ApiFailure } from "./problem.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  printResult,
-  printSuccess,
-} from "./session.ts";
+} from "./kv.ts";
+import { formatCell } from "./output.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 
-const DEFAULT_LIMIT = 100;
-const DEFAULT_TAIL = 10;
 const INDEX_TYPE: ValueType<number> = wholeNumberType("INDEX", 1);
 /** How many entries are read at a time. */
 const PAGE = 100;
@@ -54,231 +43,30 @@ const UNREAD_PAUSE_MS = 50;
 /** The length of one long poll. It is short, so that a dead node is noticed. */
 const WAIT_ROUND_MS = 1000;
 
-const APPEND: CliCommand = ctlCommand({
-  path: "ctl log append",
-  summary:
-    "Append an entry to the log, and print its index once it is committed",
-  examples: [
-    { line: "pgraft ctl log append 'order 1 paid'", does: "Append a text" },
-    {
-      line: "pgraft ctl log append --file event.bin",
-      does: "Append a file",
-    },
-    {
-      line:
-        "index=$(pgraft ctl log append hello) && pgraft ctl log wait $index",
-      does: "Append, then wait until the contacted node has it",
-    },
-  ],
-  options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
-  args: {
-    data: optionalArgument(textType("DATA"), "The data; - for standard input"),
-  },
-  run: async ({ options, args }, session) => {
-    const { file, base64 } = options;
-    const payload = await readPayload(session, {
-      text: args.data,
-      file,
-      base64,
-      name: "DATA",
-    });
-    const answer = await session.client.call(LOG_APPEND_RESPONSE, {
-      method: "POST",
-      path: "/v1/log",
-      body: payloadField(payload, "data"),
-      isIdempotent: true,
-    });
-    await printResult(session, answer, formatCell(answer.index));
-    return EXIT.ok;
-  },
-});
-
-async function readEntry(
-  session: CtlSession,
-  index: number,
-  options: { readonly stale: boolean; readonly base64: boolean },
-): Promise<number> {
-  const query = formatQuery({ stale: options.stale ? "true" : null });
-  const answer = await session.client.get(
-    LOG_ENTRY_RESPONSE,
-    `/v1/log/${index}${query}`,
-  );
-  if (session.output !== "table") await printResult(session, answer, "");
-  else await printPayload(session, answer, "data", options.base64);
-  return EXIT.ok;
-}
-
-const READ: CliCommand = ctlCommand({
-  path: "ctl log read",
-  summary: "Print an entry of the log, or many",
-  about: [
-    "One entry goes to a program byte for byte; many are lines of index and data, with control " +
-    "characters escaped.",
-  ],
-  examples: [
-    { line: "pgraft ctl log read 7", does: "Print the data of entry 7" },
-    {
-      line: "pgraft ctl log read --from 100 --limit 50",
-      does: "Print entries 100 to 149",
-    },
-  ],
-  options: {
-    from: optionWithDefault(INDEX_TYPE, 1, {
-      help: "The first entry, if no INDEX is given",
-      fallback: "default 1",
-    }),
-    limit: optionWithDefault(wholeNumberType("N", 1), DEFAULT_LIMIT, {
-      short: "n",
-      help: "The maximum number of entries, if no INDEX is given",
-      fallback: `default ${DEFAULT_LIMIT}`,
-    }),
-    stale: STALE_OPTION,
-    base64: BASE64_OUTPUT_OPTION,
-  },
-  args: {
-    index: optionalArgument(INDEX_TYPE, "The entry; else many are printed"),
-  },
-  run: async ({ options, args }, session) => {
-    const { from, limit, stale, base64 } = options;
-    if (args.index !== null) {
-      return await readEntry(session, args.index, { stale, base64 });
-    }
-    const query = formatQuery({
-      from: String(from),
-      limit: String(limit),
-      stale: stale ? "true" : null,
-    });
-    const answer = await session.client.get(
-      LOG_ENTRIES_RESPONSE,
-      `/v1/log${query}`,
-    );
-    if (session.output !== "table") await printResult(session, answer, "");
-    else await printEntries(session, answer.entries, base64);
-    return EXIT.ok;
-  },
-});
-
-const TAIL: CliCommand = ctlCommand({
-  path: "ctl log tail",
-  summary: "Print the last entries of the log, and optionally follow it",
-  about: ["With --json: a line of JSON for each entry."],
-  examples: [
-    { line: "pgraft ctl log tail", does: "Print the last 10" },
-    {
-      line: "pgraft ctl log tail -n 1 --follow",
-      does: "Print the last, then each new one until Ctrl-C",
-    },
-  ],
-  options: {
-    lines: optionWithDefault(wholeNumberType("N", 0), DEFAULT_TAIL, {
-      short: "n",
-      help: "How many of the last entries",
-      fallback: `default ${DEFAULT_TAIL}`,
-    }),
-    follow: flagOption({ short: "f", help: "Keep printing new entries" }),
-    base64: BASE64_OUTPUT_OPTION,
-  },
-  args: {},
-  run: ({ options }, session) => tailLog(session, options),
-});
-
-const WAIT: CliCommand = ctlCommand({
-  path: "ctl log wait",
-  summary: "Wait until an entry is committed and applied on the contacted node",
-  about: ["Exits 4 if the entry is not applied within --timeout."],
-  examples: [{
-    line: "pgraft ctl log wait 42 --timeout 1min",
-    does: "Wait for entry 42 for up to a minute",
-  }],
-  options: {},
-  args: { index: requiredArgument(INDEX_TYPE, "The entry") },
-  run: async ({ args }, session) => {
-    const { client, timeoutMs } = session;
-    const deadlineMs = performance.now() + timeoutMs;
-    for (;;) {
-      const leftMs = deadlineMs - performance.now();
-      const there = leftMs <= 0
-        ? null
-        : await awaitEntry(client, args.index, leftMs);
-      if (there !== null) {
-        await printSuccess(
-          session,
-          there.body,
-          `Entry ${args.index} is applied`,
-        );
-        return EXIT.ok;
-      }
-      if (performance.now() < deadlineMs) continue;
-      throw new CommandFailure(
-        `Entry ${args.index} was not applied within ${
-          formatDuration(timeoutMs)
-        }`,
-        EXIT.unknown,
-        ["Allow more with --timeout"],
-      );
-    }
-  },
-});
-
-/** `pgraft ctl log`. */
-export const LOG_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
-    path: "ctl log",
-    summary: "Append to and read the replicated log",
-    examples: [
-      { line: "pgraft ctl log append hello", does: "Append an entry" },
-      { line: "pgraft ctl log tail --follow", does: "Follow the log" },
-    ],
-    options: {},
-  }),
-  APPEND,
-  READ,
-  TAIL,
-  WAIT,
-];
-
-/**
- * Prints entries of the log, a line each.
- *
- * @param session The session.
- * @param entries The entries.
- * @param base64 Whether to print their data in base64.
- */
 async function printEntries(
-  { io, output }: CtlSession,
+  session: CtlSession,
   entries: readonly LogEntryJson[],
   base64: boolean,
 ): Promise<void> {
   for (const entry of entries) {
-    await io.out(
-      output === "table"
-        ? `${
-          escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)
-        }\n`
-        : formatStreamItem(output, entry),
+    await session.printItem(
+      entry,
+      `${
+        escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)
+      }\n`,
     );
   }
 }
 
-/** Options of {@linkcode tailLog}. */
-interface TailOptions {
-  /** The number of entries to print. */
-  readonly lines: number;
-  /** Whether to keep printing new entries. */
-  readonly follow: boolean;
-  readonly base64: boolean;
-}
-
-async function readPage(
+function readPage(
   { client }: CtlSession,
   from: number | null,
   limit: number,
 ): Promise<JsonOf<typeof LOG_ENTRIES_RESPONSE>> {
-  const query = formatQuery({
-    from: from === null ? null : String(from),
-    limit: String(limit),
-  });
-  return await client.get(LOG_ENTRIES_RESPONSE, `/v1/log${query}`);
+  return client.get(
+    LOG_ENTRIES_RESPONSE,
+    `/v1/log${formatQuery({ from, limit })}`,
+  );
 }
 
 /** Prints all entries from an index on, and returns the next index. */
@@ -299,75 +87,181 @@ async function printFrom(
   }
 }
 
-async function follow(
-  session: CtlSession,
-  from: number,
-  base64: boolean,
-): Promise<number> {
-  const { client, signal } = session;
-  let next = from;
-  while (!signal.aborted) {
-    const there = await awaitEntry(client, next, session.timeoutMs);
-    if (there === null) continue;
-    const after = await printFrom(session, next, base64);
-    if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
-    next = after;
-  }
-  return EXIT.interrupted;
-}
-
-/**
- * Prints the last entries of the log and, with `follow`, new ones.
- *
- * @param session The session.
- * @param options The entries to print, and their encoding.
- * @returns The exit code.
- */
-async function tailLog(
-  session: CtlSession,
-  options: TailOptions,
-): Promise<number> {
-  const { lines, base64 } = options;
-  const ends = await readPage(session, null, 1);
-  const last = ends.last_index;
-  const first = ends.first_index;
-  const from = Math.max(1, first, last - lines + 1);
-  const next = last < from ? from : await printFrom(session, from, base64);
-  return options.follow ? await follow(session, next, base64) : EXIT.ok;
-}
-
-function isTimeout(error: unknown): boolean {
-  return error instanceof ApiFailure &&
-    error.problem.code === "outcome_unknown";
-}
-
-/**
- * Waits for a log entry with one long poll.
- *
- * @param client The client.
- * @param index The entry.
- * @param longestMs The maximum wait.
- * @returns The response, or null if the entry was not applied in time.
- */
-async function awaitEntry(
+/** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
+function awaitEntry(
   client: CtlClient,
   index: number,
   longestMs: number,
-): Promise<{ readonly body: unknown } | null> {
+): Promise<object | null> {
   const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
-  const timeoutMs = Math.max(1, Math.floor(roundMs));
-  const path = `/v1/log/wait?index=${index}&timeout_ms=${timeoutMs}`;
-  try {
-    // Disable retries: status 504 is an expected result here.
-    return {
-      body: await client.call(LOG_WAIT_RESPONSE, {
-        method: "GET",
-        path,
-        isIdempotent: false,
-      }),
-    };
-  } catch (error) {
-    if (isTimeout(error)) return null;
-    throw error;
-  }
+  const path = `/v1/log/wait?index=${index}&timeout_ms=${
+    Math.max(1, Math.floor(roundMs))
+  }`;
+  // Without retries: status 504 is an expected result here.
+  return client.get(LOG_WAIT_RESPONSE, path, { isIdempotent: false }).catch(
+    (error) => {
+      if (
+        error instanceof ApiFailure && error.problem.code === "outcome_unknown"
+      ) return null;
+      throw error;
+    },
+  );
 }
+
+export const LOG_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl log",
+    summary: "Append to and read the replicated log",
+    examples: {
+      "pgraft ctl log append hello": "Append an entry",
+      "pgraft ctl log tail --follow": "Follow the log",
+    },
+  },
+  ctlCommand({
+    path: "ctl log append",
+    summary:
+      "Append an entry to the log, and print its index once it is committed",
+    examples: {
+      "pgraft ctl log append 'order 1 paid'": "Append a text",
+      "pgraft ctl log append --file event.bin": "Append a file",
+      "index=$(pgraft ctl log append hello) && pgraft ctl log wait $index":
+        "Append, then wait until the contacted node has it",
+    },
+    options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
+    args: {
+      data: optionalArgument(
+        textType("DATA"),
+        "The data; - for standard input",
+      ),
+    },
+    run: async ({ options, args }, session) => {
+      const answer = await session.client.post(
+        LOG_APPEND_RESPONSE,
+        "/v1/log",
+        await readPayload(session.io, "data", args.data, options),
+        { isIdempotent: true },
+      );
+      await session.print(answer, formatCell(answer.index));
+    },
+  }),
+  ctlCommand({
+    path: "ctl log read",
+    summary: "Print an entry of the log, or many",
+    about: [
+      "One entry goes to a program byte for byte; many are lines of index and data, with control " +
+      "characters escaped.",
+    ],
+    examples: {
+      "pgraft ctl log read 7": "Print the data of entry 7",
+      "pgraft ctl log read --from 100 --limit 50": "Print entries 100 to 149",
+    },
+    options: {
+      from: optionWithDefault(
+        INDEX_TYPE,
+        "1",
+        "The first entry, if no INDEX is given",
+      ),
+      limit: optionWithDefault(
+        wholeNumberType("N", 1),
+        "100",
+        "The maximum number of entries, if no INDEX is given",
+        { short: "n" },
+      ),
+      stale: STALE_OPTION,
+      base64: BASE64_OUTPUT_OPTION,
+    },
+    args: {
+      index: optionalArgument(INDEX_TYPE, "The entry; else many are printed"),
+    },
+    run: async ({ options, args }, session) => {
+      const { from, limit, stale, base64 } = options;
+      if (args.index !== null) {
+        const entry = await session.client.get(
+          LOG_ENTRY_RESPONSE,
+          `/v1/log/${args.index}${formatQuery({ stale })}`,
+        );
+        return await printPayload(session, entry, "data", base64);
+      }
+      const answer = await session.client.get(
+        LOG_ENTRIES_RESPONSE,
+        `/v1/log${formatQuery({ from, limit, stale })}`,
+      );
+      await (session.output === "table"
+        ? printEntries(session, answer.entries, base64)
+        : session.print(answer));
+    },
+  }),
+  ctlCommand({
+    path: "ctl log tail",
+    summary: "Print the last entries of the log, and optionally follow it",
+    about: ["With --json: a line of JSON for each entry."],
+    examples: {
+      "pgraft ctl log tail": "Print the last 10",
+      "pgraft ctl log tail -n 1 --follow":
+        "Print the last, then each new one until Ctrl-C",
+    },
+    options: {
+      lines: optionWithDefault(
+        wholeNumberType("N", 0),
+        "10",
+        "How many of the last entries",
+        { short: "n" },
+      ),
+      follow: flagOption("Keep printing new entries", { short: "f" }),
+      base64: BASE64_OUTPUT_OPTION,
+    },
+    run: async ({ options: { lines, follow, base64 } }, session) => {
+      const { client, signal, timeoutMs } = session;
+      const ends = await readPage(session, null, 1);
+      let next = Math.max(1, ends.first_index, ends.last_index - lines + 1);
+      if (next <= ends.last_index) {
+        next = await printFrom(session, next, base64);
+      }
+      if (!follow) return EXIT.ok;
+      while (!signal.aborted) {
+        if (!await awaitEntry(client, next, timeoutMs)) continue;
+        const after = await printFrom(session, next, base64);
+        if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
+        next = after;
+      }
+      return EXIT.interrupted;
+    },
+  }),
+  ctlCommand({
+    path: "ctl log wait",
+    summary:
+      "Wait until an entry is committed and applied on the contacted node",
+    about: ["Exits 4 if the entry is not applied within --timeout."],
+    examples: {
+      "pgraft ctl log wait 42 --timeout 1min":
+        "Wait for entry 42 for up to a minute",
+    },
+    args: { index: requiredArgument(INDEX_TYPE, "The entry") },
+    run: async ({ args }, session) => {
+      const { client, timeoutMs } = session;
+      const deadlineMs = performance.now() + timeoutMs;
+      for (
+        let leftMs = timeoutMs;
+        leftMs > 0;
+        leftMs = deadlineMs - performance.now()
+      ) {
+        const answer = await awaitEntry(client, args.index, leftMs);
+        if (answer) {
+          return await session.printSuccess(
+            answer,
+            `Entry ${args.index} is applied`,
+          );
+        }
+      }
+      throw new CommandFailure(
+        `Entry ${args.index} was not applied within ${
+          formatDuration(timeoutMs)
+        }`,
+        EXIT.unknown,
+        [
+          "Allow more with --timeout",
+        ],
+      );
+    },
+  }),
+];

@@ -1,24 +1,24 @@
-import { type HostPort, parsedValue, type ValueType } from "../../base/mod.ts";
-import {
-  CLUSTER_RESPONSE,
-  type ClusterJson,
-  type MemberJson,
-} from "../../server/ha/schemas.ts";
+import type { HostPort, ValueType } from "../../base/mod.ts";
+import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import {
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   flagOption,
-  type OptionValues,
   valueOption,
+  type Values,
+  valueType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import {
+  CommandFailure,
+  compact,
+  escapeLine,
+  EXIT,
+  usageFailure,
+} from "../io.ts";
 import { memberProblemLines } from "./postgres.ts";
 import {
   ctlCommand,
   type CtlSession,
   NODE_TYPE,
-  printResult,
   resolveNodeNames,
 } from "./session.ts";
 import { followWork, waitTimeoutOption } from "./status.ts";
@@ -34,27 +34,26 @@ const ROLES: ReadonlyMap<string, MemberRole> = new Map([
 ]);
 
 /** A role, also by Patroni's name. */
-export const ROLE_TYPE: ValueType<MemberRole> = {
-  placeholder: "ROLE",
-  allowed: "primary (or leader), standby (or replica), or any",
-  offer: [...ROLES.keys()],
-  parse: (text) => parsedValue(ROLES.get(text)),
-};
+export const ROLE_TYPE: ValueType<MemberRole> = valueType(
+  "ROLE",
+  "primary (or leader), standby (or replica), or any",
+  (text) => ROLES.get(text),
+  [...ROLES.keys()],
+);
 
 /** The options that choose one member. */
 export const MEMBER_OPTIONS = {
-  role: valueOption(ROLE_TYPE, {
+  role: valueOption(ROLE_TYPE, `${ROLE_TYPE.allowed}; by default the primary`, {
     short: "r",
-    help: `${ROLE_TYPE.allowed}; by default the primary`,
   }),
-  member: valueOption(NODE_TYPE, { short: "m", help: "The node's ID or name" }),
+  member: valueOption(NODE_TYPE, "The node's ID or name", { short: "m" }),
 };
 
 /** A node without a majority may name a primary that the others have replaced. */
 async function fetchCurrentCluster(
   { client }: CtlSession,
 ): Promise<ClusterJson> {
-  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await client.cluster();
   if (cluster.has_quorum && cluster.leader_id !== 0) return cluster;
   throw new CommandFailure(
     "The contacted node knows no leader, so its answer could be out of date",
@@ -76,19 +75,19 @@ function serves(member: MemberJson, role: MemberRole): boolean {
 /** Finds the PostgreSQL that {@linkcode MEMBER_OPTIONS} ask for. */
 export async function chooseMember(
   session: CtlSession,
-  options: OptionValues<typeof MEMBER_OPTIONS>,
+  options: Values<typeof MEMBER_OPTIONS>,
 ): Promise<HostPort & { readonly id: number }> {
   const { role, member: wanted } = await resolveNodeNames(
     session.client,
     options,
   );
   if (role !== null && wanted !== null) {
-    throw new CommandFailure("Give either --role or --member", EXIT.usage);
+    throw usageFailure("Give either --role or --member");
   }
   // A member's address is known without a majority too.
   const { members } = wanted === null
     ? await fetchCurrentCluster(session)
-    : await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+    : await session.client.cluster();
   const { id, host, port } =
     members.find((one) =>
       wanted === null ? serves(one, role ?? "primary") : one.id === wanted
@@ -102,66 +101,15 @@ export async function chooseMember(
   ], "not_found");
 }
 
-const DSN: CliCommand = ctlCommand({
-  path: "ctl dsn",
-  summary: "Print the connection string of the primary, or of another member",
-  about: [
-    "It leads straight to PostgreSQL. Applications should connect to the routers, which follow a failover.",
-  ],
-  examples: [{
-    line: "pgraft ctl dsn --role standby",
-    does: "Name a standby that clients may read from",
-  }],
-  options: MEMBER_OPTIONS,
-  args: {},
-  run: async ({ options }, session) => {
-    const { host, port } = await chooseMember(session, options);
-    await printResult(
-      session,
-      { host, port },
-      escapeLine(`host=${host} port=${port}`),
-    );
-    return EXIT.ok;
-  },
-});
-
-const LEADER: CliCommand = ctlCommand({
-  path: "ctl leader",
-  summary: "Name the primary and the Raft leader, which may be different nodes",
-  examples: [{
-    line: "pgraft ctl leader --json",
-    does: "Print their IDs and names",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const cluster = await fetchCurrentCluster(session);
-    const [primary, leader] = [
-      cluster.members.find((one) => serves(one, "primary")),
-      cluster.members.find(({ id }) => id === cluster.leader_id),
-    ].map((one) => one ? { id: one.id, name: one.name } : null);
-    const lines = [
-      `Primary: ${primary?.name ?? "none"}`,
-      `Raft leader: ${leader?.name ?? "none"}`,
-    ];
-    await printResult(
-      session,
-      { primary, leader },
-      lines.map(escapeLine).join("\n"),
-    );
-    return EXIT.ok;
-  },
-});
-
 function healthProblems(cluster: ClusterJson): string[] {
   const { service, members, paused } = cluster;
   const isSilentlyDown = ({ state, trouble }: MemberJson): boolean =>
     state !== "running" && state !== "streaming" && !trouble;
-  return [
-    ...cluster.has_quorum ? [] : ["The contacted node has no majority"],
-    ...service && !service.writable ? [service.text] : [],
-    ...cluster.sync?.degraded ? ["Commits wait for no standby"] : [],
-    ...paused ? ["Failover is paused: pgraft ctl resume"] : [],
+  return compact([
+    !cluster.has_quorum && "The contacted node has no majority",
+    service && !service.writable && service.text,
+    cluster.sync?.degraded && "Commits wait for no standby",
+    paused && "Failover is paused: pgraft ctl resume",
     ...members.filter(isSilentlyDown).map(({ name, id, state }) =>
       `${name} (${id}): ${state}`
     ),
@@ -170,7 +118,7 @@ function healthProblems(cluster: ClusterJson): string[] {
     ...members.flatMap(({ name, id, config }) =>
       config?.fault ? [`${name} (${id}): ${config.fault}`] : []
     ),
-  ];
+  ]);
 }
 
 /** Prints what the cluster lacks until it is healthy. */
@@ -181,7 +129,7 @@ async function waitUntilHealthy(
     name: "The cluster's recovery",
     hint: "pgraft ctl explain says what it waits for",
     look: async () => {
-      const cluster = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster")
+      const cluster = await session.client.cluster()
         .catch((error) => {
           // The node may still be starting.
           if (error instanceof CommandFailure && error.kind !== "denied") {
@@ -201,80 +149,101 @@ async function waitUntilHealthy(
   });
 }
 
-const BOOTSTRAP: CliCommand = ctlCommand({
-  path: "ctl bootstrap run",
-  summary:
-    "Follow a new cluster until it has a primary and all standbys stream",
-  about: [
-    "Started nodes create and copy the database by themselves, so this changes nothing.",
-  ],
-  examples: [{
-    line: "pgraft ctl bootstrap run",
-    does: "In a script, after the nodes were started",
-  }],
-  options: { timeout: waitTimeoutOption(30) },
-  args: {},
-  run: async (_call, session) => {
-    const { primary } = await waitUntilHealthy(session);
-    await printResult(
-      session,
-      { primary },
-      `The cluster is ready; its primary is ${
-        primary ? `node ${primary.id}` : "none"
-      }`,
-    );
-    return EXIT.ok;
-  },
-});
-
-const HEALTH: CliCommand = ctlCommand({
-  path: "ctl health",
-  aliases: ["ctl cluster health", "ctl nodes health"],
-  summary: "Say whether all is well, or list what is not",
-  about: [
-    "It exits with 0 only if clients can write, every member serves, failover is not paused, and backups work if they are set up.",
-  ],
-  examples: [{
-    line: "pgraft ctl health",
-    does: "Check the cluster, in a script or by hand",
-  }],
-  options: {
-    wait: flagOption({ help: "Wait until all is well, at most for --timeout" }),
-  },
-  args: {},
-  run: async ({ options: { wait } }, session) => {
-    const cluster = wait
-      ? await waitUntilHealthy(session)
-      : await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
-    const problems = healthProblems(cluster);
-    const healthy = problems.length === 0;
-    const lines = [
-      healthy ? "Healthy" : "Not healthy",
-      ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
-      ...problems.map((one) => `  ${escapeLine(one)}`),
-    ];
-    await printResult(session, { healthy, problems }, lines.join("\n"));
-    if (!cluster.has_quorum) return EXIT.noLeader;
-    return healthy ? EXIT.ok : EXIT.failure;
-  },
-});
-
 /** The commands that answer one question about the cluster. */
-export const LOOKUP_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  HEALTH,
-  LEADER,
-  DSN,
-  defineGroup({
+export const LOOKUP_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl health",
+    aliases: ["ctl cluster health", "ctl nodes health"],
+    summary: "Say whether all is well, or list what is not",
+    about: [
+      "It exits with 0 only if clients can write, every member serves, failover is not paused, and backups work if they are set up.",
+    ],
+    examples: {
+      "pgraft ctl health": "Check the cluster, in a script or by hand",
+    },
+    options: {
+      wait: flagOption("Wait until all is well, at most for --timeout"),
+    },
+    run: async ({ options: { wait } }, session) => {
+      const cluster = wait
+        ? await waitUntilHealthy(session)
+        : await session.client.cluster();
+      const problems = healthProblems(cluster);
+      const healthy = problems.length === 0;
+      const lines = [
+        healthy ? "Healthy" : "Not healthy",
+        ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
+        ...problems.map((one) => `  ${escapeLine(one)}`),
+      ];
+      await session.print({ healthy, problems }, lines);
+      if (!cluster.has_quorum) return EXIT.noLeader;
+      return healthy ? EXIT.ok : EXIT.failure;
+    },
+  }),
+  ctlCommand({
+    path: "ctl leader",
+    summary:
+      "Name the primary and the Raft leader, which may be different nodes",
+    examples: { "pgraft ctl leader --json": "Print their IDs and names" },
+    run: async (_call, session) => {
+      const cluster = await fetchCurrentCluster(session);
+      const [primary, leader] = [
+        cluster.members.find((one) => serves(one, "primary")),
+        cluster.members.find(({ id }) => id === cluster.leader_id),
+      ].map((one) => one ? { id: one.id, name: one.name } : null);
+      const lines = [
+        `Primary: ${primary?.name ?? "none"}`,
+        `Raft leader: ${leader?.name ?? "none"}`,
+      ];
+      await session.print({ primary, leader }, lines.map(escapeLine));
+    },
+  }),
+  ctlCommand({
+    path: "ctl dsn",
+    summary: "Print the connection string of the primary, or of another member",
+    about: [
+      "It leads straight to PostgreSQL. Applications should connect to the routers, which follow a failover.",
+    ],
+    examples: {
+      "pgraft ctl dsn --role standby":
+        "Name a standby that clients may read from",
+    },
+    options: MEMBER_OPTIONS,
+    run: async ({ options }, session) => {
+      const { host, port } = await chooseMember(session, options);
+      await session.print(
+        { host, port },
+        escapeLine(`host=${host} port=${port}`),
+      );
+    },
+  }),
+  {
     path: "ctl bootstrap",
     summary: "The first start of a cluster",
     about: [
       "bootstrap init is pgraft init, and bootstrap validate is pgraft ctl doctor.",
     ],
-    examples: [{
-      line: "pgraft ctl bootstrap run",
-      does: "Wait until the cluster is ready",
-    }],
-    options: {},
+    examples: { "pgraft ctl bootstrap run": "Wait until the cluster is ready" },
+  },
+  ctlCommand({
+    path: "ctl bootstrap run",
+    summary:
+      "Follow a new cluster until it has a primary and all standbys stream",
+    about: [
+      "Started nodes create and copy the database by themselves, so this changes nothing.",
+    ],
+    examples: {
+      "pgraft ctl bootstrap run": "In a script, after the nodes were started",
+    },
+    options: { timeout: waitTimeoutOption(30) },
+    run: async (_call, session) => {
+      const { primary } = await waitUntilHealthy(session);
+      await session.print(
+        { primary },
+        `The cluster is ready; its primary is ${
+          primary ? `node ${primary.id}` : "none"
+        }`,
+      );
+    },
   }),
-  BOOTSTRAP,
 ];

@@ -1,5 +1,4 @@
 import {
-  CLUSTER_RESPONSE,
   MAINTENANCE_RESPONSE,
   MEMBER_TASK_RESPONSE,
   type MemberJson,
@@ -8,123 +7,35 @@ import {
   choiceType,
   type CliCommand,
   flagOption,
-  optionalArgument,
+  type Outcome,
   requiredArgument,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
 import {
-  ALWAYS_WAIT_OPTION,
-  checkAction,
-  CONFIRM_OPTIONS,
-  type ConfirmFlags,
-  mayProceed,
-} from "./change.ts";
+  CommandFailure,
+  commandFailure,
+  escapeLine,
+  EXIT,
+  usageFailure,
+} from "../io.ts";
 import { formatCell } from "./output.ts";
 import { formatMemberState } from "./postgres.ts";
 import {
+  ALWAYS_WAIT_OPTION,
+  CONFIRM_OPTIONS,
+  type ConfirmFlags,
   ctlCommand,
   type CtlSession,
-  NODE_TYPE,
-  printSuccess,
+  NODE_ARGUMENT,
+  OPTIONAL_NODE_ARGUMENT,
 } from "./session.ts";
 import { followWork, waitTimeoutOption } from "./status.ts";
 
-const RELOAD: CliCommand = ctlCommand({
-  path: "ctl reload",
-  aliases: ["ctl config reload"],
-  summary: "Reload PostgreSQL's configuration on a node, or on all",
-  examples: [{ line: "pgraft ctl reload --all", does: "Reload every node" }],
-  options: {
-    all: flagOption({
-      help: "Every node with PostgreSQL; the default without NODE",
-    }),
-    yes: flagOption({ help: "Has no effect: reload does not ask" }),
-  },
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options: { all }, args: { node } }, session) => {
-    if (all) exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null
-      ? [node]
-      : standbysFirst(await readMembers(session));
-    return await runTaskOnNodes(session, nodes, {
-      kind: "reload",
-      inPlace: false,
-    });
-  },
-});
-
-const PASSWORD: CliCommand = ctlCommand({
-  path: "ctl password",
-  summary: "Give a node another password for replication",
-  about: [
-    "The node generates the password and does not reveal it. Replication connections with the old password " +
-    "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
-  ],
-  examples: [{
-    line: "pgraft ctl password --all",
-    does: "Every node, one after the other",
-  }],
-  options: { all: flagOption({ help: "Every node with PostgreSQL" }) },
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options: { all }, args: { node } }, session) => {
-    exactlyOne([node !== null, all], "NODE and --all");
-    const nodes = node !== null
-      ? [node]
-      : standbysFirst(await readMembers(session));
-    return await runTaskOnNodes(session, nodes, {
-      kind: "password",
-      inPlace: false,
-    });
-  },
-});
-
-const REINIT: CliCommand = ctlCommand({
-  path: "ctl reinit",
-  aliases: ["ctl replica rebuild"],
-  summary: "Replace a standby's data with a new clone",
-  about: [
-    "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
-    "waits until other standbys confirm them.",
-  ],
-  examples: [{ line: "pgraft ctl reinit 3 --yes", does: "Clone node 3 again" }],
-  options: {
-    ...CONFIRM_OPTIONS,
-    wait: ALWAYS_WAIT_OPTION,
-    timeout: waitTimeoutOption(360),
-  },
-  args: { node: requiredArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options, args: { node } }, session) => {
-    if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
-      throw new CommandFailure(
-        `Node ${node} is the primary; switch over first`,
-        EXIT.failure,
-      );
-    }
-    const lines = [
-      `The data of node ${node} is replaced by a copy of the primary's.`,
-    ];
-    if (!await mayProceed(session, options, lines)) return EXIT.ok;
-    return await runTaskOnNodes(session, [node], {
-      kind: "reinit",
-      inPlace: false,
-    });
-  },
-});
-
-/** The commands that run a task on a node's PostgreSQL. */
-export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
-  RELOAD,
-  PASSWORD,
-  REINIT,
-];
-
 const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
-const NODE = requiredArgument(NODE_TYPE, "The node's ID or name");
 const SWITCHES_OVER =
   "It is the primary: its sessions end, and a standby takes over first.";
 
 async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
-  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await client.cluster();
   return cluster.members.filter((one) => one.kind === "data");
 }
 
@@ -172,25 +83,21 @@ function isPrimary(member: MemberJson): boolean {
   return member.role === "primary";
 }
 
-interface TaskRequest {
-  readonly kind: "restart" | "reload" | "reinit" | "password";
-  readonly inPlace: boolean;
-}
+type TaskKind = keyof typeof DONE_MESSAGES;
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
 async function runTask(
   session: CtlSession,
   node: number,
-  { kind, inPlace }: TaskRequest,
+  kind: TaskKind,
+  inPlace: boolean,
 ): Promise<void> {
-  const answer = await session.client.call(MEMBER_TASK_RESPONSE, {
-    method: "POST",
-    path: `/v1/nodes/${node}/${kind}`,
-    body: inPlace ? { in_place: true } : {},
-    isIdempotent: false,
-    isLong: true,
-    checkCommand: "pgraft ctl status",
-  });
+  const answer = await session.client.post(
+    MEMBER_TASK_RESPONSE,
+    `/v1/nodes/${node}/${kind}`,
+    inPlace ? { in_place: true } : {},
+    { isLong: true, checkCommand: "pgraft ctl status" },
+  );
   const { order } = answer;
   const member = await followMember(
     session,
@@ -201,21 +108,18 @@ async function runTask(
         isMemberServing(now),
   );
   const why = whyFailed(member, order);
-  if (why !== null) throw new CommandFailure(why, EXIT.failure);
+  if (why !== null) throw commandFailure(why);
   if (kind === "restart") refuseFormerSettings(member);
 }
 
 function refuseFormerSettings(member: MemberJson): void {
   const fault = member.config?.fault ?? null;
   if (fault === null) return;
-  throw new CommandFailure(
+  throw commandFailure(
     escapeLine(
       `Node ${member.id} runs with its former settings: ${fault}`,
     ),
-    EXIT.failure,
-    [
-      "pgraft ctl config history and rollback lead back to settings that work",
-    ],
+    "pgraft ctl config history and rollback lead back to settings that work",
   );
 }
 
@@ -238,15 +142,15 @@ function standbysFirst(members: readonly MemberJson[]): number[] {
 export async function runTaskOnNodes(
   session: CtlSession,
   nodes: readonly number[],
-  task: TaskRequest,
-): Promise<number> {
-  for (const node of nodes) await runTask(session, node, task);
-  const lines = nodes.map((node) => `Node ${node} ${DONE_MESSAGES[task.kind]}`);
-  await printSuccess(session, { nodes }, lines.join("\n"));
-  return EXIT.ok;
+  kind: TaskKind,
+  inPlace = false,
+): Outcome {
+  for (const node of nodes) await runTask(session, node, kind, inPlace);
+  const lines = nodes.map((node) => `Node ${node} ${DONE_MESSAGES[kind]}`);
+  await session.printSuccess({ nodes }, lines);
 }
 
-const DONE_MESSAGES: Readonly<Record<TaskRequest["kind"], string>> = {
+const DONE_MESSAGES = {
   restart: "is restarted",
   reload: "has read its configuration again",
   reinit: "has a new copy of the data",
@@ -255,7 +159,7 @@ const DONE_MESSAGES: Readonly<Record<TaskRequest["kind"], string>> = {
 
 function exactlyOne(given: readonly boolean[], words: string): void {
   if (given.filter((one) => one).length === 1) return;
-  throw new CommandFailure(`Give one of ${words}`, EXIT.usage);
+  throw usageFailure(`Give one of ${words}`);
 }
 
 async function setMaintenance(
@@ -263,133 +167,181 @@ async function setMaintenance(
   { yes, dryRun }: ConfirmFlags,
   node: number,
   maintenance: boolean,
-): Promise<number> {
+): Outcome {
   const { role } = await fetchDataMember(session, node);
   const switches = maintenance && role === "primary";
-  if (dryRun && switches) await checkAction(session, { kind: "switchover" });
+  if (dryRun && switches) await session.checkAction({ kind: "switchover" });
   const lines = [
     `Node ${node} gets ${maintenance ? "no new clients" : "clients again"}.`,
     ...switches ? [SWITCHES_OVER] : [],
   ];
-  if (!await mayProceed(session, { yes: yes || !switches, dryRun }, lines)) {
-    return EXIT.ok;
+  if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) {
+    return;
   }
-  const answer = await session.client.call(MAINTENANCE_RESPONSE, {
-    method: "PUT",
-    path: `/v1/nodes/${node}/maintenance`,
-    body: { maintenance },
-    isIdempotent: true,
-    isLong: true,
-  });
+  const answer = await session.client.put(
+    MAINTENANCE_RESPONSE,
+    `/v1/nodes/${node}/maintenance`,
+    { maintenance },
+    { isIdempotent: true, isLong: true },
+  );
   if (!maintenance) await followMember(session, node, isMemberServing);
-  await printSuccess(
-    session,
+  await session.printSuccess(
     answer,
     `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`,
   );
-  return EXIT.ok;
 }
 
-const MAINTENANCE: CliCommand = ctlCommand({
-  path: "ctl maintenance",
-  summary: "Turn a node's maintenance mode on or off",
-  about: [
-    "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
-    "confirms commits. A primary switches over first.",
-  ],
-  examples: [
-    { line: "pgraft ctl maintenance 2 on", does: "Before work on node 2" },
-    { line: "pgraft ctl maintenance 2 off", does: "After the work" },
-  ],
-  options: OPTIONS,
-  args: {
-    node: NODE,
-    state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
-  },
-  run: ({ options, args: { node, state } }, session) =>
-    setMaintenance(session, options, node, state === "on"),
-});
-
-const MAINTENANCE_ON: CliCommand = ctlCommand({
-  path: "ctl nodes maintenance-on",
-  aliases: ["ctl enable-maintenance"],
-  summary: "The same as pgraft ctl maintenance NODE on",
-  examples: [{
-    line: "pgraft ctl nodes maintenance-on 2",
-    does: "Before work on node 2",
-  }],
-  options: OPTIONS,
-  args: { node: NODE },
-  run: ({ options, args }, session) =>
-    setMaintenance(session, options, args.node, true),
-});
-
-const STOP: CliCommand = ctlCommand({
-  path: "ctl stop",
-  aliases: ["ctl cluster stop", "ctl nodes stop"],
-  summary: "Stop PostgreSQL on a node, and keep it stopped",
-  about: [
-    "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl start, also after a reboot. " +
-    "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
-    "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
-  ],
-  examples: [{
-    line: "pgraft ctl stop 2",
-    does: "Before work on node 2's data disk",
-  }],
-  options: OPTIONS,
-  args: { node: NODE },
-  run: async ({ options, args: { node } }, session) => {
-    await checkAction(session, { kind: "stop", node });
-    const { role } = await fetchDataMember(session, node);
-    const lines = [
-      `PostgreSQL stops on node ${node}, so the cluster survives one failure less.`,
-      ...role === "primary" ? [SWITCHES_OVER] : [],
-    ];
-    if (!await mayProceed(session, options, lines)) return EXIT.ok;
-    const answer = await session.client.call(MAINTENANCE_RESPONSE, {
-      method: "POST",
-      path: `/v1/nodes/${node}/stop`,
-      body: {},
-      isIdempotent: false,
-      checkCommand: "pgraft ctl status",
-    });
-    // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
-    await followMember(
-      session,
-      node,
-      ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""),
-    );
-    await printSuccess(
-      session,
-      answer,
-      `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`,
-    );
-    return EXIT.ok;
-  },
-});
-
-const START: CliCommand = ctlCommand({
-  path: "ctl start",
-  aliases: [
-    "ctl cluster start",
-    "ctl nodes start",
-    "ctl nodes maintenance-off",
-    "ctl disable-maintenance",
-  ],
-  summary:
-    "End a node's maintenance, and start its PostgreSQL if it was stopped",
-  examples: [{ line: "pgraft ctl start 2", does: "After pgraft ctl stop 2" }],
-  options: OPTIONS,
-  args: { node: NODE },
-  run: ({ options, args }, session) =>
-    setMaintenance(session, options, args.node, false),
-});
+/** The commands that run a task on a node's PostgreSQL. */
+export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl reload",
+    aliases: ["ctl config reload"],
+    summary: "Reload PostgreSQL's configuration on a node, or on all",
+    examples: { "pgraft ctl reload --all": "Reload every node" },
+    options: {
+      all: flagOption("Every node with PostgreSQL; the default without NODE"),
+      yes: flagOption("Has no effect: reload does not ask"),
+    },
+    args: { node: OPTIONAL_NODE_ARGUMENT },
+    run: async ({ options: { all }, args: { node } }, session) => {
+      if (all) exactlyOne([node !== null, all], "NODE and --all");
+      const nodes = node !== null
+        ? [node]
+        : standbysFirst(await readMembers(session));
+      return await runTaskOnNodes(session, nodes, "reload");
+    },
+  }),
+  ctlCommand({
+    path: "ctl password",
+    summary: "Give a node another password for replication",
+    about: [
+      "The node generates the password and does not reveal it. Replication connections with the old password " +
+      "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
+    ],
+    examples: {
+      "pgraft ctl password --all": "Every node, one after the other",
+    },
+    options: { all: flagOption("Every node with PostgreSQL") },
+    args: { node: OPTIONAL_NODE_ARGUMENT },
+    run: async ({ options: { all }, args: { node } }, session) => {
+      exactlyOne([node !== null, all], "NODE and --all");
+      const nodes = node !== null
+        ? [node]
+        : standbysFirst(await readMembers(session));
+      return await runTaskOnNodes(session, nodes, "password");
+    },
+  }),
+  ctlCommand({
+    path: "ctl reinit",
+    aliases: ["ctl replica rebuild"],
+    summary: "Replace a standby's data with a new clone",
+    about: [
+      "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
+      "waits until other standbys confirm them.",
+    ],
+    examples: { "pgraft ctl reinit 3 --yes": "Clone node 3 again" },
+    options: {
+      ...CONFIRM_OPTIONS,
+      wait: ALWAYS_WAIT_OPTION,
+      timeout: waitTimeoutOption(360),
+    },
+    args: { node: NODE_ARGUMENT },
+    run: async ({ options, args: { node } }, session) => {
+      if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
+        throw commandFailure(`Node ${node} is the primary; switch over first`);
+      }
+      const lines = [
+        `The data of node ${node} is replaced by a copy of the primary's.`,
+      ];
+      if (!await session.mayProceed(options, lines)) return;
+      return await runTaskOnNodes(session, [node], "reinit");
+    },
+  }),
+];
 
 /** The commands that take a node out of service and back. */
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
-  MAINTENANCE,
-  MAINTENANCE_ON,
-  STOP,
-  START,
+  ctlCommand({
+    path: "ctl maintenance",
+    summary: "Turn a node's maintenance mode on or off",
+    about: [
+      "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
+      "confirms commits. A primary switches over first.",
+    ],
+    examples: {
+      "pgraft ctl maintenance 2 on": "Before work on node 2",
+      "pgraft ctl maintenance 2 off": "After the work",
+    },
+    options: OPTIONS,
+    args: {
+      node: NODE_ARGUMENT,
+      state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
+    },
+    run: ({ options, args: { node, state } }, session) =>
+      setMaintenance(session, options, node, state === "on"),
+  }),
+  ctlCommand({
+    path: "ctl nodes maintenance-on",
+    aliases: ["ctl enable-maintenance"],
+    summary: "The same as pgraft ctl maintenance NODE on",
+    examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: ({ options, args }, session) =>
+      setMaintenance(session, options, args.node, true),
+  }),
+  ctlCommand({
+    path: "ctl stop",
+    aliases: ["ctl cluster stop", "ctl nodes stop"],
+    summary: "Stop PostgreSQL on a node, and keep it stopped",
+    about: [
+      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl start, also after a reboot. " +
+      "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
+      "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
+    ],
+    examples: { "pgraft ctl stop 2": "Before work on node 2's data disk" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: async ({ options, args: { node } }, session) => {
+      await session.checkAction({ kind: "stop", node });
+      const { role } = await fetchDataMember(session, node);
+      const lines = [
+        `PostgreSQL stops on node ${node}, so the cluster survives one failure less.`,
+        ...role === "primary" ? [SWITCHES_OVER] : [],
+      ];
+      if (!await session.mayProceed(options, lines)) return;
+      const answer = await session.client.post(
+        MAINTENANCE_RESPONSE,
+        `/v1/nodes/${node}/stop`,
+        {},
+        { checkCommand: "pgraft ctl status" },
+      );
+      // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
+      await followMember(
+        session,
+        node,
+        ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""),
+      );
+      await session.printSuccess(
+        answer,
+        `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`,
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl start",
+    aliases: [
+      "ctl cluster start",
+      "ctl nodes start",
+      "ctl nodes maintenance-off",
+      "ctl disable-maintenance",
+    ],
+    summary:
+      "End a node's maintenance, and start its PostgreSQL if it was stopped",
+    examples: { "pgraft ctl start 2": "After pgraft ctl stop 2" },
+    options: OPTIONS,
+    args: { node: NODE_ARGUMENT },
+    run: ({ options, args }, session) =>
+      setMaintenance(session, options, args.node, false),
+  }),
 ];

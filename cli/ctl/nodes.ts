@@ -5,7 +5,6 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 import {
-  CLUSTER_RESPONSE,
   type ClusterJson,
   JOIN_TOKEN_RESPONSE,
   KEY_RENEWED_RESPONSE,
@@ -18,22 +17,24 @@ import {
   NODES_RESPONSE,
   SECRET_RESPONSE,
 } from "../../server/ha/schemas.ts";
-import { SNAPSHOT_RESPONSE } from "../../server/platform/http/schemas.ts";
+import {
+  type JsonOf,
+  SNAPSHOT_RESPONSE,
+} from "../../server/platform/http/schemas.ts";
 import {
   choiceType,
   type CliCommand,
-  type CommandGroup,
-  defineGroup,
   flagOption,
   optionalArgument,
+  type Outcome,
   requiredArgument,
   secondsType,
   textType,
   valueOption,
   wholeNumberType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
+import { formatQuery } from "./client.ts";
 import {
   formatCell,
   type TableCell,
@@ -51,13 +52,12 @@ import {
   stateCell,
 } from "./postgres.ts";
 import {
+  CONFIRM_OPTIONS,
   ctlCommand,
   type CtlSession,
+  NODE_ARGUMENT,
   NODE_ID_TYPE,
   NODE_TYPE,
-  printNote,
-  printResult,
-  printSuccess,
   TARGET_TYPE,
 } from "./session.ts";
 import { formatElapsed } from "./status.ts";
@@ -134,7 +134,7 @@ export async function fetchNodeTable(
       "not_found",
     );
   }
-  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await client.cluster();
   const members = cluster.members.filter(({ id }) => id === (only ?? id));
   const isShown = isWide && members.some(hasPostgres);
   const rows = nodes.map((node) => {
@@ -151,38 +151,8 @@ export async function fetchNodeTable(
     rows,
     paint,
   ).join("\n");
-  return { body: { ...all, nodes, members }, text, exitCode: EXIT.ok };
+  return { body: { ...all, nodes, members }, text };
 }
-
-const LIST: CliCommand = ctlCommand({
-  path: "ctl nodes list",
-  aliases: [
-    "ctl nodes ls",
-    "ctl show nodes",
-    "ctl list-nodes",
-    "ctl nodes show",
-    "ctl nodes status",
-  ],
-  summary: "List the members with their addresses and replication progress",
-  about: [
-    "With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL.",
-  ],
-  examples: [
-    { line: "pgraft ctl nodes list", does: "List them" },
-    {
-      line: "pgraft ctl nodes list --watch 1 --json",
-      does: "A line of JSON every second",
-    },
-  ],
-  options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
-  args: { node: optionalArgument(NODE_TYPE, "Only this node") },
-  run: ({ options, args }, session) =>
-    printOrWatch(
-      session,
-      options.watch,
-      () => fetchNodeTable(session, options.wide, args.node),
-    ),
-});
 
 /** `HOST:PORT`, or the host and the port as two words. */
 function raftAddress(address: string, port: number | null): string {
@@ -193,213 +163,10 @@ function raftAddress(address: string, port: number | null): string {
     ? null
     : { host, port };
   if (place !== null) return formatHostPort(place);
-  throw new CommandFailure(
+  throw usageFailure(
     `"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`,
-    EXIT.usage,
   );
 }
-
-const ADD: CliCommand = ctlCommand({
-  path: "ctl nodes add",
-  aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
-  summary: "Add a member",
-  about: [
-    "To add a machine, see pgraft ctl join-token.",
-    "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
-    "begins as a learner unless --role says otherwise.",
-  ],
-  examples: [{
-    line: "pgraft ctl nodes add 4 10.0.0.4:7400",
-    does: "Add node 4",
-  }],
-  options: {
-    role: valueOption(choiceType("ROLE", ["voter", "witness", "learner"]), {
-      help: "The member's role: voter, witness or learner",
-    }),
-    expectedConfiguration: valueOption(wholeNumberType("INDEX", 0), {
-      help: "Only if the members are still those of this configuration_index",
-    }),
-  },
-  args: {
-    id: requiredArgument(NODE_ID_TYPE, "The number of the node"),
-    address: requiredArgument(
-      textType("HOST[:PORT]"),
-      "Where peers reach it: its raft.advertise",
-    ),
-    port: optionalArgument(
-      wholeNumberType("PORT", 1, MAX_PORT),
-      "The port, if the address has none",
-    ),
-  },
-  run: async ({ options, args }, session) => {
-    const { role, expectedConfiguration } = options;
-    const address = raftAddress(args.address, args.port);
-    const body = await session.client.call(NODE_ADDED_RESPONSE, {
-      method: "POST",
-      path: "/v1/nodes",
-      body: {
-        id: args.id,
-        raft_address: address,
-        ...(role === null ? {} : { role }),
-        ...(expectedConfiguration === null
-          ? {}
-          : { expected_configuration_index: expectedConfiguration }),
-      },
-      isIdempotent: false,
-    });
-    await printSuccess(
-      session,
-      body,
-      `Node ${args.id} at ${address} is a member`,
-    );
-    return EXIT.ok;
-  },
-});
-
-const REMOVE: CliCommand = ctlCommand({
-  path: "ctl nodes remove",
-  aliases: [
-    "ctl nodes rm",
-    "ctl remove-node",
-    "ctl cluster remove-node",
-    "ctl replica remove",
-    "ctl remove",
-  ],
-  summary: "Remove a member",
-  about: [
-    "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",
-  ],
-  examples: [
-    { line: "pgraft ctl nodes remove 4", does: "Remove node 4" },
-    {
-      line: "pgraft ctl nodes remove 4 --force",
-      does: "Remove it although too few members would be left alive",
-    },
-  ],
-  options: {
-    force: flagOption({
-      short: "f",
-      help: "Remove it although too few members would be left alive",
-    }),
-    keepSecret: flagOption({
-      help: "Keep the cluster's secret, although the removed node knows it",
-    }),
-    ...CONFIRM_OPTIONS,
-  },
-  args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ options, args }, session) => {
-    const { force, keepSecret, dryRun } = options;
-    if (dryRun) await fetchNodeTable(session, false, args.id);
-    const lines = [
-      `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
-    ];
-    if (!await mayProceed(session, options, lines)) return EXIT.ok;
-    const query = new URLSearchParams({
-      ...(force ? { force: "true" } : {}),
-      ...(keepSecret ? { keep_secret: "true" } : {}),
-    });
-    const path = `/v1/nodes/${args.id}`;
-    const body = await session.client.call(NODE_REMOVED_RESPONSE, {
-      method: "DELETE",
-      path: query.size === 0 ? path : `${path}?${query}`,
-      isIdempotent: false,
-    });
-    const rest = keepSecret
-      ? ""
-      : ". Nodes that join need the new secret: pgraft ctl secret show";
-    await printSuccess(
-      session,
-      body,
-      [
-        `Node ${args.id} is no longer a member${rest}`,
-        "",
-        "If you do not trust its machine, there is more to do:",
-        ...body.still_known.map(({ what, change }) =>
-          `- ${what}.\n  ${change}.`
-        ),
-      ].join("\n"),
-    );
-    return EXIT.ok;
-  },
-});
-
-const PROMOTE: CliCommand = ctlCommand({
-  path: "ctl nodes promote",
-  summary: "Promote a learner to a voter",
-  examples: [{
-    line: "pgraft ctl nodes promote 4",
-    does: "Let node 4 vote, once it has caught up",
-  }],
-  options: {},
-  args: { id: requiredArgument(NODE_TYPE, "The node's ID or name") },
-  run: async ({ args }, session) => {
-    const body = await session.client.call(NODE_PROMOTED_RESPONSE, {
-      method: "POST",
-      path: `/v1/nodes/${args.id}/promote`,
-      body: {},
-      isIdempotent: false,
-    });
-    await printSuccess(session, body, `Node ${args.id} is a voter`);
-    return EXIT.ok;
-  },
-});
-
-const ROTATE_KEY: CliCommand = ctlCommand({
-  path: "ctl nodes rotate-key",
-  summary: "Rotate the keys with which members authenticate",
-  about: [
-    "Use this if a key may have leaked. Each member has its own key; " +
-    "no connection ends and no write waits.",
-  ],
-  examples: [
-    { line: "pgraft ctl nodes rotate-key 2", does: "Give node 2 a new key" },
-    {
-      line: "pgraft ctl nodes rotate-key",
-      does: "Give all members new ones, one after the other",
-    },
-  ],
-  options: {},
-  args: {
-    id: optionalArgument(
-      NODE_TYPE,
-      "The node's ID or name; by default all nodes",
-    ),
-  },
-  run: async ({ args }, session) => {
-    const { client } = session;
-    const ids = args.id === null
-      ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) =>
-        id
-      )
-      : [args.id];
-    for (const id of ids) {
-      const body = await client.call(KEY_RENEWED_RESPONSE, {
-        method: "POST",
-        path: `/v1/nodes/${id}/key`,
-        body: {},
-        isIdempotent: false,
-      });
-      await printSuccess(session, body, `Node ${id} has a new key`);
-    }
-    return EXIT.ok;
-  },
-});
-
-/** `pgraft ctl nodes`. */
-export const NODES_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
-    path: "ctl nodes",
-    aliases: ["ctl node"],
-    summary: "List, add, remove and promote members, and change their keys",
-    examples: [{ line: "pgraft ctl nodes list", does: "List the members" }],
-    options: {},
-  }),
-  LIST,
-  ADD,
-  REMOVE,
-  PROMOTE,
-  ROTATE_KEY,
-];
 
 /** A table of the members. */
 interface MemberView {
@@ -456,7 +223,7 @@ async function fetchView(
   { client, paint }: CtlSession,
   { columns, rows }: MemberView,
 ): Promise<WatchOutput> {
-  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await client.cluster();
   const { members } = cluster;
   // Below the table, so that it fits 80 columns.
   const notes = members.filter((one) => formatMemberNotes(one) !== "").map((
@@ -498,19 +265,15 @@ function viewCommand(
     about: [
       "It exits with 3 if the contacted node has no majority, because its view may then be out of date.",
     ],
-    examples: [{
-      line: `pgraft ${path} --watch`,
-      does: "Refresh until Ctrl-C",
-    }],
+    examples: { [`pgraft ${path} --watch`]: "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
-    args: {},
     run: ({ options }, session) =>
       printOrWatch(session, options.watch, () => fetchView(session, view)),
   });
 }
 
 /** The tables of the members' PostgreSQL. */
-export const MEMBER_LIST_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
+export const MEMBER_LIST_COMMANDS: readonly CliCommand[] = [
   viewCommand("ctl list", [], "List the members with their roles and lag", {
     columns: MEMBER_COLUMNS,
     rows: (cluster) => cluster.members.map((one) => listRow(cluster, one)),
@@ -519,15 +282,11 @@ export const MEMBER_LIST_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
     columns: MEMBER_COLUMNS,
     rows: topologyRows,
   }),
-  defineGroup({
+  {
     path: "ctl replication",
     summary: "Streaming between the members",
-    examples: [{
-      line: "pgraft ctl replication status",
-      does: "Show each standby's lag",
-    }],
-    options: {},
-  }),
+    examples: { "pgraft ctl replication status": "Show each standby's lag" },
+  },
   viewCommand(
     "ctl replication status",
     [
@@ -541,7 +300,6 @@ export const MEMBER_LIST_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
   ),
 ];
 
-/** `pgraft ctl join-token`. */
 export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   path: "ctl join-token",
   summary: "Create a token with which one new node joins",
@@ -549,65 +307,52 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
     "The token alone goes to standard output. Its bearer gets a copy of all data. " +
     "Removing a member and pgraft ctl secret rotate revoke all unused tokens.",
   ],
-  examples: [{
-    line: "pgraft ctl join-token",
-    does: "Make a token for pgraft init --join",
-  }],
+  examples: { "pgraft ctl join-token": "Make a token for pgraft init --join" },
   options: {
-    expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), {
-      help: "How long the token is valid; else an hour",
-    }),
+    expires: valueOption(
+      secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS),
+      "How long the token is valid; else an hour",
+    ),
   },
-  args: {},
   run: async ({ options: { expires } }, session) => {
-    const body = await session.client.call(JOIN_TOKEN_RESPONSE, {
-      method: "POST",
-      path: "/v1/join-tokens",
-      body: expires === null ? {} : { expires_in_ms: expires },
-      isIdempotent: true,
-    });
-    await printResult(session, body, body.token);
+    const body = await session.client.post(
+      JOIN_TOKEN_RESPONSE,
+      "/v1/join-tokens",
+      expires === null ? {} : { expires_in_ms: expires },
+      { isIdempotent: true },
+    );
+    await session.print(body, body.token);
     const end = new Date(body.expires_at_ms).toISOString();
-    await printNote(
-      session,
+    await session.note(
       `Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`,
     );
-    return EXIT.ok;
   },
 });
 
-async function printSecret(
+function printSecret(
   session: CtlSession,
-  method: "GET" | "POST",
-): Promise<number> {
-  const answer = await session.client.call(SECRET_RESPONSE, {
-    method,
-    path: "/v1/secret",
-    ...(method === "POST" ? { body: {} } : {}),
-    isIdempotent: method === "GET",
-  });
-  await printResult(session, answer, escapeLine(answer.secret));
-  return EXIT.ok;
+  answer: JsonOf<typeof SECRET_RESPONSE>,
+): Promise<void> {
+  return session.print(answer, escapeLine(answer.secret));
 }
 
-/** `pgraft ctl secret`. */
-export const SECRET_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
+export const SECRET_COMMANDS: readonly CliCommand[] = [
+  {
     path: "ctl secret",
     summary: "Show or change the secret that lets new nodes into the cluster",
-    examples: [{ line: "pgraft ctl secret show", does: "Print it" }],
-    options: {},
-  }),
+    examples: { "pgraft ctl secret show": "Print it" },
+  },
   ctlCommand({
     path: "ctl secret show",
     summary: "Print the secret that a node needs to join",
-    examples: [{
-      line: "pgraft ctl secret show > secret",
-      does: "Make the secret_file of a new node",
-    }],
-    options: {},
-    args: {},
-    run: (_call, session) => printSecret(session, "GET"),
+    examples: {
+      "pgraft ctl secret show > secret": "Make the secret_file of a new node",
+    },
+    run: async (_call, session) =>
+      printSecret(
+        session,
+        await session.client.get(SECRET_RESPONSE, "/v1/secret"),
+      ),
   }),
   ctlCommand({
     path: "ctl secret rotate",
@@ -616,10 +361,12 @@ export const SECRET_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
       "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
-    examples: [{ line: "pgraft ctl secret rotate", does: "Change it" }],
-    options: {},
-    args: {},
-    run: (_call, session) => printSecret(session, "POST"),
+    examples: { "pgraft ctl secret rotate": "Change it" },
+    run: async (_call, session) =>
+      printSecret(
+        session,
+        await session.client.post(SECRET_RESPONSE, "/v1/secret"),
+      ),
   }),
 ];
 
@@ -627,18 +374,13 @@ async function moveLeadership(
   session: CtlSession,
   path: string,
   body: unknown,
-): Promise<number> {
-  const answer = await session.client.call(NEW_LEADER_RESPONSE, {
-    method: "POST",
-    path,
-    body,
-    isIdempotent: false,
+): Outcome {
+  const answer = await session.client.post(NEW_LEADER_RESPONSE, path, body, {
     // An election is local to the contacted node. A transfer goes through the Raft group.
     isLocal: path === "/v1/election",
   });
   const words = `Node ${answer.leader_id} leads in term ${answer.term}`;
-  await printSuccess(session, answer, words);
-  return EXIT.ok;
+  await session.printSuccess(answer, words);
 }
 
 /** The commands for Raft leadership and snapshots. */
@@ -646,11 +388,10 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl transfer",
     summary: "Hand the leadership of the Raft group to another node",
-    examples: [
-      { line: "pgraft ctl transfer", does: "Let the leader choose" },
-      { line: "pgraft ctl transfer 2", does: "Hand it to node 2" },
-    ],
-    options: {},
+    examples: {
+      "pgraft ctl transfer": "Let the leader choose",
+      "pgraft ctl transfer 2": "Hand it to node 2",
+    },
     args: {
       target: optionalArgument(
         TARGET_TYPE,
@@ -668,33 +409,210 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
     path: "ctl election",
     aliases: ["ctl force-election"],
     summary: "Start a Raft election on the contacted node",
-    examples: [{
-      line: "pgraft ctl --api 10.0.0.2:8008 election",
-      does: "Make the node at 10.0.0.2 a candidate",
-    }],
-    options: {},
-    args: {},
+    examples: {
+      "pgraft ctl --api 10.0.0.2:8008 election":
+        "Make the node at 10.0.0.2 a candidate",
+    },
     run: (_call, session) => moveLeadership(session, "/v1/election", {}),
   }),
   ctlCommand({
     path: "ctl snapshot",
     summary: "Take a Raft snapshot on the contacted node",
-    examples: [{
-      line: "pgraft ctl snapshot",
-      does: "Take one on this machine's node",
-    }],
-    options: {},
-    args: {},
+    examples: { "pgraft ctl snapshot": "Take one on this machine's node" },
     run: async (_call, session) => {
-      const answer = await session.client.call(SNAPSHOT_RESPONSE, {
-        method: "POST",
-        path: "/v1/snapshot",
-        body: {},
-        isIdempotent: false,
-        isLocal: true,
+      const answer = await session.client.post(
+        SNAPSHOT_RESPONSE,
+        "/v1/snapshot",
+        {},
+        { isLocal: true },
+      );
+      await session.printSuccess(answer, "A snapshot is being taken");
+    },
+  }),
+];
+
+export const NODES_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl nodes",
+    aliases: ["ctl node"],
+    summary: "List, add, remove and promote members, and change their keys",
+    examples: { "pgraft ctl nodes list": "List the members" },
+  },
+  ctlCommand({
+    path: "ctl nodes list",
+    aliases: [
+      "ctl nodes ls",
+      "ctl show nodes",
+      "ctl list-nodes",
+      "ctl nodes show",
+      "ctl nodes status",
+    ],
+    summary: "List the members with their addresses and replication progress",
+    about: [
+      "With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL.",
+    ],
+    examples: {
+      "pgraft ctl nodes list": "List them",
+      "pgraft ctl nodes list --watch 1 --json": "A line of JSON every second",
+    },
+    options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
+    args: { node: optionalArgument(NODE_TYPE, "Only this node") },
+    run: ({ options, args }, session) =>
+      printOrWatch(
+        session,
+        options.watch,
+        () => fetchNodeTable(session, options.wide, args.node),
+      ),
+  }),
+  ctlCommand({
+    path: "ctl nodes add",
+    aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
+    summary: "Add a member",
+    about: [
+      "To add a machine, see pgraft ctl join-token.",
+      "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
+      "begins as a learner unless --role says otherwise.",
+    ],
+    examples: { "pgraft ctl nodes add 4 10.0.0.4:7400": "Add node 4" },
+    options: {
+      role: valueOption(
+        choiceType("ROLE", ["voter", "witness", "learner"]),
+        "The member's role: voter, witness or learner",
+      ),
+      expectedConfiguration: valueOption(
+        wholeNumberType("INDEX", 0),
+        "Only if the members are still those of this configuration_index",
+      ),
+    },
+    args: {
+      id: requiredArgument(NODE_ID_TYPE, "The number of the node"),
+      address: requiredArgument(
+        textType("HOST[:PORT]"),
+        "Where peers reach it: its raft.advertise",
+      ),
+      port: optionalArgument(
+        wholeNumberType("PORT", 1, MAX_PORT),
+        "The port, if the address has none",
+      ),
+    },
+    run: async ({ options, args }, session) => {
+      const { role, expectedConfiguration } = options;
+      const address = raftAddress(args.address, args.port);
+      const body = await session.client.post(NODE_ADDED_RESPONSE, "/v1/nodes", {
+        id: args.id,
+        raft_address: address,
+        ...role !== null && { role },
+        ...expectedConfiguration !== null &&
+          { expected_configuration_index: expectedConfiguration },
       });
-      await printSuccess(session, answer, "A snapshot is being taken");
-      return EXIT.ok;
+      await session.printSuccess(
+        body,
+        `Node ${args.id} at ${address} is a member`,
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl nodes remove",
+    aliases: [
+      "ctl nodes rm",
+      "ctl remove-node",
+      "ctl cluster remove-node",
+      "ctl replica remove",
+      "ctl remove",
+    ],
+    summary: "Remove a member",
+    about: [
+      "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",
+    ],
+    examples: {
+      "pgraft ctl nodes remove 4": "Remove node 4",
+      "pgraft ctl nodes remove 4 --force":
+        "Remove it although too few members would be left alive",
+    },
+    options: {
+      force: flagOption(
+        "Remove it although too few members would be left alive",
+        { short: "f" },
+      ),
+      keepSecret: flagOption(
+        "Keep the cluster's secret, although the removed node knows it",
+      ),
+      ...CONFIRM_OPTIONS,
+    },
+    args: { id: NODE_ARGUMENT },
+    run: async ({ options, args }, session) => {
+      const { force, keepSecret, dryRun } = options;
+      if (dryRun) await fetchNodeTable(session, false, args.id);
+      const lines = [
+        `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
+      ];
+      if (!await session.mayProceed(options, lines)) return;
+      const body = await session.client.delete(
+        NODE_REMOVED_RESPONSE,
+        `/v1/nodes/${args.id}${
+          formatQuery({ force, keep_secret: keepSecret })
+        }`,
+      );
+      const rest = keepSecret
+        ? ""
+        : ". Nodes that join need the new secret: pgraft ctl secret show";
+      await session.printSuccess(body, [
+        `Node ${args.id} is no longer a member${rest}`,
+        "",
+        "If you do not trust its machine, there is more to do:",
+        ...body.still_known.map(({ what, change }) =>
+          `- ${what}.\n  ${change}.`
+        ),
+      ]);
+    },
+  }),
+  ctlCommand({
+    path: "ctl nodes promote",
+    summary: "Promote a learner to a voter",
+    examples: {
+      "pgraft ctl nodes promote 4": "Let node 4 vote, once it has caught up",
+    },
+    args: { id: NODE_ARGUMENT },
+    run: async ({ args }, session) => {
+      const body = await session.client.post(
+        NODE_PROMOTED_RESPONSE,
+        `/v1/nodes/${args.id}/promote`,
+      );
+      await session.printSuccess(body, `Node ${args.id} is a voter`);
+    },
+  }),
+  ctlCommand({
+    path: "ctl nodes rotate-key",
+    summary: "Rotate the keys with which members authenticate",
+    about: [
+      "Use this if a key may have leaked. Each member has its own key; " +
+      "no connection ends and no write waits.",
+    ],
+    examples: {
+      "pgraft ctl nodes rotate-key 2": "Give node 2 a new key",
+      "pgraft ctl nodes rotate-key":
+        "Give all members new ones, one after the other",
+    },
+    args: {
+      id: optionalArgument(
+        NODE_TYPE,
+        "The node's ID or name; by default all nodes",
+      ),
+    },
+    run: async ({ args }, session) => {
+      const { client } = session;
+      const ids = args.id === null
+        ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) =>
+          id
+        )
+        : [args.id];
+      for (const id of ids) {
+        const body = await client.post(
+          KEY_RENEWED_RESPONSE,
+          `/v1/nodes/${id}/key`,
+        );
+        await session.printSuccess(body, `Node ${id} has a new key`);
+      }
     },
   }),
 ];

@@ -1,18 +1,8 @@
 import { flagOption, type OptionSpec } from "../command.ts";
-import {
-  CommandFailure,
-  escapeLine,
-  EXIT,
-  type Paint,
-  type TextStyle,
-} from "../io.ts";
+import { escapeLine, type Paint, type TextStyle, usageFailure } from "../io.ts";
 
 /** The values of `--output`. */
 export const OUTPUT_FORMATS = ["table", "json", "yaml", "csv"] as const;
-/** Texts that every version of YAML reads as a string without quotes. */
-const PLAIN_YAML = /^(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z_][\w.-]*$/i;
-/** Characters that JSON leaves as they are, but YAML forbids or takes for a line break. */
-const UNSAFE_IN_YAML = /[\x7f-\x9f\u2028\u2029\ufffe\uffff]/g;
 const GAP = "  ";
 
 /** How a command prints its result. */
@@ -20,57 +10,35 @@ export type OutputFormat = typeof OUTPUT_FORMATS[number];
 /** A format for programs. */
 type DataFormat = Exclude<OutputFormat, "table">;
 
-/**
- * Formats a command's result.
- *
- * @returns The text, with a line feed at its end.
- */
-export function formatData(format: DataFormat, body: unknown): string {
+export async function formatData(
+  format: DataFormat,
+  body: unknown,
+): Promise<string> {
   if (format === "json") return `${JSON.stringify(body, null, 2)}\n`;
-  return `${
-    (format === "yaml" ? yamlLines(body) : csvLines(body)).join("\n")
-  }\n`;
+  if (format === "csv") return `${csvLines(body).join("\n")}\n`;
+  const { dump } = await import("js-yaml");
+  // Through JSON, so that both formats hold the same data, without anchors and without undefined.
+  return dump(JSON.parse(JSON.stringify(body)), {
+    quoteStyle: "double",
+    lineWidth: -1,
+  });
 }
 
-/**
- * Formats one of many results: a line of JSON, or a YAML document.
- *
- * @throws {CommandFailure} For CSV, whose columns must be known in advance.
- */
-export function formatStreamItem(format: DataFormat, item: unknown): string {
+/** Formats one of many results: a line of JSON, or a YAML document. CSV must know its columns in advance. */
+export async function formatStreamItem(
+  format: DataFormat,
+  item: unknown,
+): Promise<string> {
   if (format === "json") return `${JSON.stringify(item)}\n`;
-  if (format === "yaml") return `---\n${formatData(format, item)}`;
-  throw new CommandFailure(
+  if (format === "yaml") return `---\n${await formatData(format, item)}`;
+  throw usageFailure(
     "A stream can't be printed as CSV; give --output json or yaml",
-    EXIT.usage,
   );
 }
 
 function childrenOf(value: unknown): [string, unknown][] {
   if (typeof value !== "object" || value === null) return [];
   return Object.entries(value).filter(([, child]) => child !== undefined);
-}
-
-function yamlScalar(value: unknown): string {
-  if (typeof value === "string" && PLAIN_YAML.test(value)) return value;
-  return JSON.stringify(value).replaceAll(
-    UNSAFE_IN_YAML,
-    (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
-}
-
-function yamlLines(value: unknown): string[] {
-  const children = childrenOf(value);
-  if (children.length === 0) return [yamlScalar(value)];
-  return children.flatMap(([key, child]) => {
-    const lines = yamlLines(child);
-    if (Array.isArray(value)) {
-      return lines.map((line, at) => `${at === 0 ? "-" : " "} ${line}`);
-    }
-    return childrenOf(child).length === 0
-      ? [`${yamlScalar(key)}: ${lines[0]}`]
-      : [`${yamlScalar(key)}:`, ...lines.map((line) => `  ${line}`)];
-  });
 }
 
 /** Lists the values of nested objects by their dotted paths. A list stays one value, so that columns do not vary. */
@@ -133,18 +101,11 @@ function lengthOf(text: string): number {
   return [...text].length;
 }
 
-/**
- * Formats a table with aligned columns.
- *
- * @param header The columns' names.
- * @param rows The rows.
- * @param paint Applies styles.
- * @returns The lines; control characters are escaped.
- */
+/** Formats a table with aligned columns. */
 export function tableLines(
   header: readonly string[],
   rows: readonly (readonly TableCell[])[],
-  paint: (style: TextStyle, text: string) => string,
+  paint: Paint,
 ): string[] {
   const widths = header.map((name, column) =>
     rows.reduce(
@@ -185,7 +146,6 @@ export function tableLinesWithout(
   );
 }
 
-/** `--wide`. */
-export const WIDE_OPTION: OptionSpec<boolean> = flagOption({
-  help: "Show all columns, also beyond 80 characters",
-});
+export const WIDE_OPTION: OptionSpec<boolean> = flagOption(
+  "Show all columns, also beyond 80 characters",
+);

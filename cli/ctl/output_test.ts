@@ -1,9 +1,9 @@
-import { assertEquals, assertThrows } from "@std/assert";
+import { assertEquals, assertRejects } from "@std/assert";
 import { load, YAML11_SCHEMA } from "js-yaml";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { formatData, formatStreamItem } from "./output.ts";
 
-Deno.test("YAML quotes each text that a reader could take for something else", () => {
+Deno.test("YAML quotes each text that a reader could take for something else", async () => {
   const body = {
     mode: "off",
     lsn: "0/30",
@@ -13,7 +13,7 @@ Deno.test("YAML quotes each text that a reader could take for something else", (
     gone: undefined,
   };
   assertEquals(
-    formatData("yaml", body),
+    await formatData("yaml", body),
     String.raw`mode: "off"
 lsn: 0/30
 name: pg-1
@@ -52,7 +52,7 @@ Deno.test("YAML reads back as the same data in versions 1.1 and 1.2", async () =
   ]);
 });
 
-Deno.test("CSV has a row for each item of a list, and one row for anything else", () => {
+Deno.test("CSV has a row for each item of a list, and one row for anything else", async () => {
   const cases = [
     [
       { members: [{ id: 1, tags: { a: true } }, { id: 2, note: 'x,"y"' }] },
@@ -62,13 +62,17 @@ Deno.test("CSV has a row for each item of a list, and one row for anything else"
     [{ nodes: [1, 2] }, "value\n1\n2\n"],
   ] as const;
   for (const [body, expected] of cases) {
-    assertEquals(formatData("csv", body), expected);
+    assertEquals(await formatData("csv", body), expected);
   }
 });
 
-Deno.test("a stream is YAML documents, and never CSV", () => {
-  assertEquals(formatStreamItem("yaml", { a: 1 }), "---\na: 1\n");
-  assertThrows(() => formatStreamItem("csv", {}), Error, "--output json");
+Deno.test("a stream is YAML documents, and never CSV", async () => {
+  assertEquals(await formatStreamItem("yaml", { a: 1 }), "---\na: 1\n");
+  await assertRejects(
+    () => formatStreamItem("csv", {}),
+    Error,
+    "--output json",
+  );
 });
 
 Deno.test("--output selects the format, and must agree with --json", async () => {

@@ -5,7 +5,14 @@ import type {
   HistoryRecordJson,
   MemberJson,
 } from "../../server/ha/schemas.ts";
-import { escapeLine, type Paint, type TextStyle } from "../io.ts";
+import {
+  type CommandFailure,
+  commandFailure,
+  compact,
+  escapeLine,
+  type Paint,
+  type TextStyle,
+} from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */
@@ -26,24 +33,14 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["sealed", "red"],
 ]);
 
-/**
- * Formats a member's state as a table cell.
- *
- * @param member The member, of `/v1/cluster`.
- * @returns The cell, coloured by health.
- */
+/** Formats a member's state as a table cell. */
 export function stateCell(member: MemberJson): TableCell {
   const style = STATE_STYLES.get(member.state);
   const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
 }
 
-/**
- * Formats a member's state, with the progress of a running clone.
- *
- * @param member The member, of `/v1/cluster`.
- * @returns Such as `streaming`, or `cloning 45 %`.
- */
+/** Formats a member's state, with the progress of a running clone. */
 export function formatMemberState(
   { state, copy }: Pick<MemberJson, "state" | "copy">,
 ): string {
@@ -52,12 +49,7 @@ export function formatMemberState(
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
 }
 
-/**
- * Checks whether a member has PostgreSQL.
- *
- * @param member The member, of `/v1/cluster`.
- * @returns True if the member has a timeline field.
- */
+/** Checks whether a member has PostgreSQL. */
 export function hasPostgres(member: MemberJson): boolean {
   return member.timeline !== undefined;
 }
@@ -67,13 +59,7 @@ function lagText(member: MemberJson): string {
   return bytes === null ? "-" : formatRoundedBytes(bytes);
 }
 
-/**
- * Formats a member's timeline, lag and sync state.
- *
- * @param cluster `/v1/cluster`.
- * @param member One of its members.
- * @returns Cells for {@linkcode POSTGRES_COLUMNS}.
- */
+/** Formats a member's timeline, lag and sync state. */
 export function postgresCells(
   cluster: ClusterJson,
   member: MemberJson,
@@ -91,13 +77,7 @@ export function postgresCells(
   ];
 }
 
-/**
- * Describes whether clients can write now, then what the operator should do.
- *
- * @param answer `/v1/cluster` or `/v1/explain`.
- * @param paint How to colour.
- * @returns The lines; none for a cluster without PostgreSQL.
- */
+/** Describes whether clients can write now, then what the operator should do. */
 export function serviceLines(
   answer: ClusterJson | ExplainJson,
   paint: Paint,
@@ -111,23 +91,18 @@ export function serviceLines(
   ];
 }
 
-/**
- * Lists a member's tags, maintenance mode and pending operator actions.
- *
- * @param member The member, of `/v1/cluster`.
- * @returns For example `restart pending, nofailover`. May be empty.
- */
+/** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
   const { pending_restart: pending = [], fault = null } = member.config ?? {};
   const tags = Object.entries(member.tags).filter((
     [name, value],
   ) => value === true || (name === "cascade_from" && value !== null));
-  return [
-    ...(member.maintenance ? ["maintenance"] : []),
-    ...(pending.length > 0 ? ["restart pending"] : []),
-    ...(fault === null ? [] : ["settings refused"]),
+  return compact([
+    member.maintenance && "maintenance",
+    pending.length > 0 && "restart pending",
+    fault !== null && "settings refused",
     ...tags.map(([name, value]) => value === true ? name : `${name}=${value}`),
-  ].join(", ");
+  ]).join(", ");
 }
 
 /** Describes the synchronous mode and the sync rule. */
@@ -141,12 +116,7 @@ function describeSync({ sync }: ClusterJson): string[] {
   return [`mode ${mode}`, held, ...degraded];
 }
 
-/**
- * Summarizes the cluster's primary and sync rule.
- *
- * @param cluster `/v1/cluster`.
- * @returns The line and its colour, or null if no member has PostgreSQL.
- */
+/** Summarizes the cluster's primary and sync rule. */
 export function postgresLine(
   cluster: ClusterJson,
 ): { readonly text: string; readonly style: TextStyle } | null {
@@ -170,24 +140,17 @@ export function postgresLine(
   return { text: words.join(", "), style };
 }
 
-/**
- * Lists the problems that members report.
- *
- * @param cluster `/v1/cluster`.
- * @returns One line per problem.
- */
+/** Lists the problems that members report. */
 export function memberProblemLines(cluster: ClusterJson): string[] {
   return cluster.members.flatMap((member) => {
     const trouble = member.trouble ?? "";
     const change = member.role_change;
     const failed = change?.trouble ?? "";
     const name = `${member.name} (${member.id})`;
-    return [
-      ...(trouble === "" ? [] : [`${name}: ${trouble}`]),
-      ...(failed === "" ? [] : [
-        `${name}: on_role_change for ${change?.role} ${failed}`,
-      ]),
-    ];
+    return compact([
+      trouble !== "" && `${name}: ${trouble}`,
+      failed !== "" && `${name}: on_role_change for ${change?.role} ${failed}`,
+    ]);
   });
 }
 
@@ -200,12 +163,7 @@ export const FAILOVER_PHASES = [
   "open",
 ] as const;
 
-/**
- * Formats the duration of each phase of a change of primary.
- *
- * @param record The history record.
- * @returns For example `seal 31 ms, promote 20 ms`; empty if no duration is known.
- */
+/** Formats the duration of each phase of a change of primary. */
 export function formatPhases(
   record: Pick<HistoryRecordJson, "phases_ms"> | null,
 ): string {
@@ -213,4 +171,11 @@ export function formatPhases(
     const ms = record?.phases_ms[phase] ?? null;
     return ms === null ? [] : [`${phase} ${ms} ms`];
   }).join(", ");
+}
+
+export function noDataMember(node: number): CommandFailure {
+  return commandFailure(
+    `Node ${node} is not a member with PostgreSQL`,
+    "pgraft ctl status shows which members are there",
+  );
 }

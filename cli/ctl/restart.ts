@@ -6,7 +6,6 @@ import {
   writeAll,
 } from "../../base/mod.ts";
 import {
-  CLUSTER_RESPONSE,
   DRILL_RESPONSE,
   HISTORY_RESPONSE,
   type HistoryRecordJson,
@@ -18,14 +17,21 @@ import {
   type CliCommand,
   FILE_TYPE,
   flagOption,
-  optionalArgument,
-  type OptionValues,
+  type Outcome,
   valueOption,
+  type Values,
 } from "../command.ts";
 import { versionText } from "../help.ts";
-import { CommandFailure, escapeLine, escapeLines, EXIT } from "../io.ts";
-import { checkAction, CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import {
+  commandFailure,
+  compact,
+  escapeLine,
+  escapeLines,
+  EXIT,
+  usageFailure,
+} from "../io.ts";
 import { moveRiskLines } from "./change_primary.ts";
+import { ApiFailure } from "./client.ts";
 import { ROLE_TYPE } from "./lookups.ts";
 import {
   fetchDataMember,
@@ -35,15 +41,12 @@ import {
 } from "./member_tasks.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { formatPhases } from "./postgres.ts";
-import { ApiFailure } from "./problem.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import {
+  CONFIRM_OPTIONS,
   ctlCommand,
   type CtlSession,
-  NODE_TYPE,
-  printNote,
-  printResult,
-  printSuccess,
+  OPTIONAL_NODE_ARGUMENT,
 } from "./session.ts";
 import { formatElapsed, waitTimeoutOption } from "./status.ts";
 
@@ -52,43 +55,36 @@ const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "PROTOCOL", "POSTGRESQL"];
 const GAP_WAIT = { timeoutMs: 5000, everyMs: 100 };
 
 const OPTIONS = {
-  all: flagOption({
-    help: "Every node with PostgreSQL; the default without NODE",
-  }),
-  pending: flagOption({
-    help: "Only nodes with a parameter that waits for a restart",
-  }),
-  role: valueOption(ROLE_TYPE, {
-    short: "r",
-    help: `Only nodes with this role: ${ROLE_TYPE.allowed}`,
-  }),
-  any: flagOption({
-    help: "Only one of the chosen nodes, a standby if possible",
-  }),
-  check: flagOption({
-    help: "Only check whether NODE (by default any node) may be restarted now",
-  }),
-  inPlace: flagOption({
-    help:
-      "Restart a primary without a switchover; writes wait until a primary is open",
-  }),
+  all: flagOption("Every node with PostgreSQL; the default without NODE"),
+  pending: flagOption("Only nodes with a parameter that waits for a restart"),
+  role: valueOption(
+    ROLE_TYPE,
+    `Only nodes with this role: ${ROLE_TYPE.allowed}`,
+    { short: "r" },
+  ),
+  any: flagOption("Only one of the chosen nodes, a standby if possible"),
+  check: flagOption(
+    "Only check whether NODE (by default any node) may be restarted now",
+  ),
+  inPlace: flagOption(
+    "Restart a primary without a switchover; writes wait until a primary is open",
+  ),
   ...SCHEDULE_OPTIONS,
   timeout: waitTimeoutOption(30),
 };
-type RestartOptions = OptionValues<typeof OPTIONS>;
+type RestartOptions = Values<typeof OPTIONS>;
 
 /** Checks whether a node can be restarted now. If not, the call throws with the reason. */
 async function checkRestart(
   session: CtlSession,
   node: number | null,
-): Promise<number> {
+): Outcome {
   const answer = await session.client.get(
     RESTART_CHECK_RESPONSE,
     `/v1/restart${node === null ? "" : `?node=${node}`}`,
   );
   const name = node === null ? "A node" : `Node ${node}`;
-  await printSuccess(session, answer, `${name} may be restarted`);
-  return EXIT.ok;
+  await session.printSuccess(answer, `${name} may be restarted`);
 }
 
 function primaryLine({ inPlace }: RestartOptions): string {
@@ -102,26 +98,26 @@ async function restartOne(
   session: CtlSession,
   options: RestartOptions,
   node: number,
-): Promise<number> {
+): Outcome {
   const { inPlace, dryRun } = options;
   const isPrimary = (await fetchDataMember(session, node)).role === "primary";
   if (dryRun && isPrimary && !inPlace) {
-    await checkAction(session, { kind: "switchover" });
+    await session.checkAction({ kind: "switchover" });
   }
   const lines = [
     `PostgreSQL restarts on node ${node}, and sessions that can't move end.`,
     ...isPrimary ? [primaryLine(options)] : [],
     ...isPrimary && !inPlace ? await moveRiskLines(session, options) : [],
   ];
-  if (!await mayProceed(session, options, lines)) return EXIT.ok;
-  return await runTaskOnNodes(session, [node], { kind: "restart", inPlace });
+  if (!await session.mayProceed(options, lines)) return;
+  return await runTaskOnNodes(session, [node], "restart", inPlace);
 }
 
 async function restartByJob(
   session: CtlSession,
   options: RestartOptions,
   node: number | null,
-): Promise<number> {
+): Outcome {
   const { role, pending, any } = options;
   const atMs = options.at?.(session.io.now()) ?? null;
   const job = {
@@ -132,7 +128,7 @@ async function restartByJob(
     in_place: options.inPlace,
     at_ms: atMs,
   };
-  const nodes = (await checkAction(session, job)).slice(0, any ? 1 : undefined);
+  const nodes = (await session.checkAction(job)).slice(0, any ? 1 : undefined);
   const lines = [
     `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
     `As the cluster is now: ${
@@ -144,14 +140,13 @@ async function restartByJob(
       : await moveRiskLines(session, options),
     ...startTimeLines(atMs),
   ];
-  if (!await mayProceed(session, options, lines)) return EXIT.ok;
+  if (!await session.mayProceed(options, lines)) return;
   if (options.yes && role !== "standby") {
-    await printNote(session, primaryLine(options));
+    await session.note(primaryLine(options));
   }
   return await submitJob(session, any ? { ...job, nodes } : job, options.wait);
 }
 
-/** `pgraft ctl restart`. */
 export const RESTART_COMMAND: CliCommand = ctlCommand({
   path: "ctl restart",
   aliases: ["ctl cluster restart", "ctl nodes restart"],
@@ -164,32 +159,24 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
     "--check restarts nothing. It prints the reason and exits with 1 if another node is down, an operation is " +
     "in progress, or too few nodes would remain. Run it before each node of a manual restart or upgrade.",
   ],
-  examples: [
-    { line: "pgraft ctl restart 2", does: "Restart PostgreSQL on node 2" },
-    {
-      line: "pgraft ctl restart --pending --at 03:00",
-      does: "Apply changed parameters that need a restart, tonight",
-    },
-    {
-      line: "pgraft ctl restart --check 2",
-      does: "Check whether node 2 may be restarted now",
-    },
-  ],
+  examples: {
+    "pgraft ctl restart 2": "Restart PostgreSQL on node 2",
+    "pgraft ctl restart --pending --at 03:00":
+      "Apply changed parameters that need a restart, tonight",
+    "pgraft ctl restart --check 2": "Check whether node 2 may be restarted now",
+  },
 
   options: OPTIONS,
-  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name") },
+  args: { node: OPTIONAL_NODE_ARGUMENT },
   run: ({ options, args: { node } }, session) => {
     const { all, pending, role, any, at, inPlace, check } = options;
     const needsJob = all || pending || any || role !== null || at !== null;
     if (check && (needsJob || inPlace)) {
-      throw new CommandFailure("--check goes with NODE alone", EXIT.usage);
+      throw usageFailure("--check goes with NODE alone");
     }
     if (check) return checkRestart(session, node);
     if (all && (node !== null || any || pending)) {
-      throw new CommandFailure(
-        "--all goes with none of NODE, --any and --pending",
-        EXIT.usage,
-      );
+      throw usageFailure("--all goes with none of NODE, --any and --pending");
     }
     return node === null || needsJob
       ? restartByJob(session, options, node)
@@ -207,7 +194,7 @@ interface NodeVersions {
 }
 
 async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
-  const { members } = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const { members } = await client.cluster();
   const { nodes } = await client.get(NODES_RESPONSE, "/v1/nodes");
   return members.map(({ id, name, kind, role, postgresql_version }) => {
     const node = nodes.find((one) => one.id === id);
@@ -261,7 +248,7 @@ async function whyWait(
   }
 }
 
-async function checkUpgrade(session: CtlSession): Promise<number> {
+async function checkUpgrade(session: CtlSession): Outcome {
   const nodes = await readVersions(session);
   const ordered = nodes.toSorted((a, b) =>
     Number(a.role === "primary") - Number(b.role === "primary")
@@ -271,7 +258,7 @@ async function checkUpgrade(session: CtlSession): Promise<number> {
   ).map(({ id }) => id);
   const next = behind[0] ?? ordered[0]?.id;
   if (next === undefined) {
-    throw new CommandFailure("The cluster has no members yet", EXIT.failure);
+    throw commandFailure("The cluster has no members yet");
   }
   const why = await whyWait(session, next);
   const lines = [
@@ -283,11 +270,10 @@ async function checkUpgrade(session: CtlSession): Promise<number> {
     why === null ? "The cluster may go on" : `Wait: ${escapeLine(why)}`,
   ];
   const body = { nodes, behind, next, allowed: why === null, why };
-  await printSuccess(session, body, lines.join("\n"));
+  await session.printSuccess(body, lines);
   return why === null ? EXIT.ok : EXIT.failure;
 }
 
-/** `pgraft ctl upgrade --check`. */
 export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
   path: "ctl upgrade",
   summary: "Show each node's versions, and whether an upgrade may go on",
@@ -295,51 +281,37 @@ export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
     "It names the node to upgrade next, the primary last, and exits with 1 while that node must not be " +
     "restarted. For a new major version of PostgreSQL, see pgraft upgrade.",
   ],
-  examples: [{
-    line: "pgraft ctl upgrade --check",
-    does: "Before each node of an upgrade",
-  }],
-  options: { check: flagOption({ help: "Only check; required" }) },
-  args: {},
+  examples: { "pgraft ctl upgrade --check": "Before each node of an upgrade" },
+  options: { check: flagOption("Only check; required") },
   run: async ({ options: { check } }, session) => {
     if (check) return await checkUpgrade(session);
-    throw new CommandFailure(
+    throw usageFailure(
       "Give --check: this command installs nothing",
-      EXIT.usage,
-      ["docs/upgrade.md has the steps of an upgrade"],
+      "docs/upgrade.md has the steps of an upgrade",
     );
   },
 });
 
-/** `pgraft ctl version`. */
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",
   summary:
     "Print the versions of this program and, if a node answers, of all members",
-  examples: [{
-    line: "pgraft ctl version",
-    does: "See which pgraft and PostgreSQL run where",
-  }],
-  options: {},
-  args: {},
+  examples: {
+    "pgraft ctl version": "See which pgraft and PostgreSQL run where",
+  },
   run: async (_call, session) => {
     const nodes = await readVersions(session).catch(async (error) => {
       if (session.signal.aborted) throw error;
-      await printNote(
-        session,
+      await session.note(
         `The members' versions are not known: ${messageOf(error)}`,
       );
       return null;
     });
     const program = versionText().trim();
-    await printResult(
-      session,
-      { program, nodes },
-      [program, ...nodes ? ["", ...versionLines(nodes, session)] : []].join(
-        "\n",
-      ),
-    );
-    return EXIT.ok;
+    await session.print({ program, nodes }, [
+      program,
+      ...nodes ? ["", ...versionLines(nodes, session)] : [],
+    ]);
   },
 });
 
@@ -365,17 +337,12 @@ function fetchMeasuredRecord(
 }
 
 async function runDrill(session: CtlSession): Promise<DrillReport> {
-  const result = await session.client.call(DRILL_RESPONSE, {
-    method: "POST",
-    path: "/v1/drill",
-    body: {},
-    isIdempotent: false,
+  const result = await session.client.post(DRILL_RESPONSE, "/v1/drill", {}, {
     checkCommand: "pgraft ctl history",
   });
   const { crashed, primary, epoch } = result;
   const openedMs = performance.now();
-  await printNote(
-    session,
+  await session.note(
     `Node ${crashed} has crashed; node ${primary} is the primary`,
   );
   const notBack = await followMember(session, crashed, isMemberServing).then(
@@ -389,15 +356,12 @@ async function runDrill(session: CtlSession): Promise<DrillReport> {
     result.record;
   const isKept = (parseLsn(record?.start_lsn ?? "") ?? 0) >
     (parseLsn(result.acknowledged_lsn) ?? Infinity);
-  const problems = [
-    ...isKept
-      ? []
-      : ["The new primary is not known to have the last acknowledged commit"],
-    ...primary === crashed
-      ? ["No standby took over: the old primary came back"]
-      : [],
-    ...notBack === null ? [] : [notBack],
-  ];
+  const problems = compact([
+    !isKept &&
+    "The new primary is not known to have the last acknowledged commit",
+    primary === crashed && "No standby took over: the old primary came back",
+    notBack,
+  ]);
   return {
     passed: problems.length === 0,
     problems,
@@ -422,7 +386,6 @@ function reportText({ record, ...report }: DrillReport): string {
   ].join("\n"));
 }
 
-/** `pgraft ctl drill`. */
 export const DRILL_COMMAND: CliCommand = ctlCommand({
   path: "ctl drill",
   summary:
@@ -431,23 +394,23 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     "It is refused unless all members serve, commits wait for a standby, and one can take over at once. " +
     "The new primary stays. The gap is measured by the nodes; your clients also need time to reconnect.",
   ],
-  examples: [{
-    line: "pgraft ctl drill --dry-run",
-    does: "See whether a drill is safe now",
-  }, { line: "pgraft ctl drill --file drill.txt", does: "Do it" }],
+  examples: {
+    "pgraft ctl drill --dry-run": "See whether a drill is safe now",
+    "pgraft ctl drill --file drill.txt": "Do it",
+  },
   options: {
-    file: valueOption(FILE_TYPE, {
-      help: "A new file for the report; by default pgraft-drill-TIME.txt",
-    }),
+    file: valueOption(
+      FILE_TYPE,
+      "A new file for the report; by default pgraft-drill-TIME.txt",
+    ),
     ...CONFIRM_OPTIONS,
     timeout: waitTimeoutOption(30),
   },
-  args: {},
   run: async ({ options }, session) => {
-    const [primary] = await checkAction(session, { kind: "drill" });
-    const { name } = await session.client.get(CLUSTER_RESPONSE, "/v1/cluster");
+    const [primary] = await session.checkAction({ kind: "drill" });
+    const { name } = await session.client.cluster();
     if (
-      !await mayProceed(session, options, [
+      !await session.mayProceed(options, [
         `PostgreSQL crashes on node ${primary}, the primary of ${name}. All its sessions end.`,
         "As in any crash, unlogged tables are emptied, and the last commits of sessions",
         "that have lowered synchronous_commit may be lost.",
@@ -457,12 +420,11 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     const path = options.file ?? `pgraft-drill-${time.replaceAll(":", "")}.txt`;
     using file = await Deno.open(path, { write: true, createNew: true }).catch(
       (error) => {
-        throw new CommandFailure(
+        throw commandFailure(
           `The report can't be written, so nothing was done: ${
             messageOf(error)
           }`,
-          EXIT.failure,
-          ["Name another file with --file"],
+          "Name another file with --file",
         );
       },
     );
@@ -472,9 +434,8 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
       throw error;
     });
     await writeAll(file, `${reportText(report)}\n`);
-    await printResult(session, report, reportText(report));
-    await printNote(
-      session,
+    await session.print(report, reportText(report));
+    await session.note(
       `The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`,
     );
     if (session.signal.aborted) return EXIT.interrupted;

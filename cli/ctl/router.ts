@@ -3,24 +3,13 @@ import {
   ROUTER_RESPONSE,
   type RouterJson,
 } from "../../server/platform/http/schemas.ts";
-import { type CliCommand, type CommandGroup, defineGroup } from "../command.ts";
-import { EXIT } from "../io.ts";
+import type { CliCommand, Outcome } from "../command.ts";
+import type { Paint } from "../io.ts";
 import { formatCell, tableLines } from "./output.ts";
-import { ctlCommand, type CtlSession, printSuccess } from "./session.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
-
-function sessionRow(one: RouterJson["sessions"][number]): string[] {
-  const { epoch } = one;
-  return [
-    one.port,
-    formatCell(one.node),
-    one.role,
-    epoch === 0 ? "-" : String(epoch),
-    formatCell(one.count),
-  ];
-}
 
 /** Formats counts by reason, omitting zeros. */
 function reasonsText(counts: Readonly<Record<string, number>>): string {
@@ -39,9 +28,11 @@ function stateText(router: RouterJson): string {
 
 function routerText(
   router: RouterJson,
-  paint: CtlSession["paint"],
+  paint: Paint,
 ): string {
-  const rows = router.sessions.map(sessionRow);
+  const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
+    [port, node, role, epoch || null, count].map(formatCell)
+  );
   return [
     stateText(router),
     `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
@@ -62,51 +53,39 @@ async function fetchRouterStatus(
   return {
     body: router,
     text: routerText(router, paint),
-    exitCode: EXIT.ok,
   };
 }
 
 async function drain(
   session: CtlSession,
   what: "drain" | "resume",
-): Promise<number> {
-  const answer = await session.client.call(ROUTER_RESPONSE, {
-    method: "POST",
-    path: `/v1/router/${what}`,
-    body: {},
-    isIdempotent: true,
-    isLocal: true,
-  });
-  await printSuccess(session, answer, stateText(answer));
-  return EXIT.ok;
+): Outcome {
+  const answer = await session.client.post(
+    ROUTER_RESPONSE,
+    `/v1/router/${what}`,
+    {},
+    { isIdempotent: true, isLocal: true },
+  );
+  await session.printSuccess(answer, stateText(answer));
 }
 
 /** The commands for the contacted node's router. */
-export const ROUTER_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
+export const ROUTER_COMMANDS: readonly CliCommand[] = [
+  {
     path: "ctl router",
     summary: "See and drain the router of the contacted node",
-    examples: [
-      {
-        line: "pgraft ctl router status",
-        does: "See where this machine's sessions are routed",
-      },
-      {
-        line: "pgraft ctl --api 10.0.0.2:8008 router drain",
-        does: "Have the node at 10.0.0.2 take no new sessions",
-      },
-    ],
-    options: {},
-  }),
+    examples: {
+      "pgraft ctl router status":
+        "See where this machine's sessions are routed",
+      "pgraft ctl --api 10.0.0.2:8008 router drain":
+        "Have the node at 10.0.0.2 take no new sessions",
+    },
+  },
   ctlCommand({
     path: "ctl router status",
     summary: "Show sessions by node and epoch, and waiting and refused clients",
-    examples: [{
-      line: "pgraft ctl router status --watch",
-      does: "Refresh until Ctrl-C",
-    }],
+    examples: { "pgraft ctl router status --watch": "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
-    args: {},
     run: ({ options: { watch } }, session) =>
       printOrWatch(session, watch, () => fetchRouterStatus(session)),
   }),
@@ -117,23 +96,13 @@ export const ROUTER_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
       "Its ports refuse connections until it is resumed or the node restarts, so that clients and " +
       "balancers go to other nodes.",
     ],
-    examples: [{
-      line: "pgraft ctl router drain",
-      does: "Before this machine is serviced",
-    }],
-    options: {},
-    args: {},
+    examples: { "pgraft ctl router drain": "Before this machine is serviced" },
     run: (_call, session) => drain(session, "drain"),
   }),
   ctlCommand({
     path: "ctl router resume",
     summary: "Accept sessions on this node again",
-    examples: [{
-      line: "pgraft ctl router resume",
-      does: "When the machine is back",
-    }],
-    options: {},
-    args: {},
+    examples: { "pgraft ctl router resume": "When the machine is back" },
     run: (_call, session) => drain(session, "resume"),
   }),
 ];

@@ -1,153 +1,50 @@
+import { parseDurationMs } from "../../base/mod.ts";
 import {
-  parseDurationMs,
-  parsedValue,
-  type ValueType,
-} from "../../base/mod.ts";
-import {
+  type ChangeJson,
   JOB_RESPONSE,
   type JobJson,
   SCHEDULE_RESPONSE,
 } from "../../server/ha/schemas.ts";
+import { CHANGE_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
   flagOption,
-  type OptionSpec,
+  type Outcome,
   requiredArgument,
+  textType,
   valueOption,
+  valueType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { CONFIRM_OPTIONS, mayProceed } from "./change.ts";
+import { commandFailure, escapeLine, EXIT } from "../io.ts";
 import { currentAuthor } from "./config_changes.ts";
-import { formatUtc, tableLines } from "./output.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  printResult,
-  printSuccess,
-} from "./session.ts";
+import { formatCell, formatUtc, tableLines } from "./output.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
 import { followWork } from "./status.ts";
 
-const SCHEDULE: CliCommand = ctlCommand({
-  path: "ctl schedule",
-  summary:
-    "List scheduled and running switchovers and restarts, and how the last ended",
-  about: [
-    "switchover --at and restart --at add a job. The leader runs one at a time. " +
-    "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
-  ],
-  examples: [{
-    line: "pgraft ctl schedule",
-    does: "See whether last night's restart has worked",
-  }],
-  options: {},
-  args: {},
-  run: async (_call, session) => {
-    const jobs = await fetchJobs(session);
-    const rows = jobs.map((
-      { id, at_ms: atMs, what, state },
-    ) => [
-      String(id),
-      atMs === null ? "at once" : formatUtc(atMs),
-      state,
-      what,
-    ]);
-    const notes = jobs.map(({ id, author, text }) =>
-      escapeLine(`${id}, by ${author}${text && `: ${text}`}`)
-    );
-    const lines = [
-      ...tableLines(["JOB", "START", "STATE", "WHAT"], rows, session.paint),
-      "",
-      ...notes,
-    ];
-    await printResult(
-      session,
-      { jobs },
-      jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"),
-    );
-    return EXIT.ok;
-  },
-});
-
-const FLUSH: CliCommand = ctlCommand({
-  path: "ctl flush",
-  summary:
-    "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
-  examples: [{
-    line: "pgraft ctl flush switchover",
-    does: "Cancel all scheduled switchovers",
-  }, { line: "pgraft ctl flush 412", does: "Cancel one job" }],
-  options: {
-    ...CONFIRM_OPTIONS,
-    yes: flagOption({ help: "Has no effect: flush does not ask" }),
-  },
-  args: {
-    what: requiredArgument({
-      placeholder: "JOB",
-      allowed: "switchover, restart or a job's number",
-      offer: ["switchover", "restart"],
-      parse: (text) =>
-        parsedValue(/^(?:switchover|restart|\d+)$/.exec(text)?.[0]),
-    }, "switchover, restart or a job's number"),
-  },
-  run: async ({ options: { dryRun }, args: { what } }, session) => {
-    const ids = /^\d/.test(what)
-      ? [Number(what)]
-      : (await fetchJobs(session)).filter((job) =>
-        job.kind === what && !hasEnded(job)
-      ).map(({ id }) => id);
-    if (
-      !await mayProceed(
-        session,
-        { yes: true, dryRun },
-        ids.map((id) => `Job ${id} is cancelled unless it has ended.`),
-      )
-    ) return EXIT.ok;
-    const jobs: JobJson[] = [];
-    for (const id of ids) {
-      jobs.push(
-        await session.client.call(JOB_RESPONSE, {
-          method: "DELETE",
-          path: `/v1/schedule/${id}`,
-          isIdempotent: true,
-        }),
-      );
-    }
-    const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
-    await printSuccess(
-      session,
-      { jobs },
-      lines.join("\n") || `No ${what} is scheduled`,
-    );
-    return EXIT.ok;
-  },
-});
-
-/** The commands that list and cancel jobs. */
-export const SCHEDULE_COMMANDS: readonly CliCommand[] = [SCHEDULE, FLUSH];
+const JOB_TYPE = valueType(
+  "JOB",
+  "switchover, restart or a job's number",
+  (text) => /^(?:switchover|restart|\d+)$/.exec(text)?.[0],
+  ["switchover", "restart"],
+);
 
 const TIME_OF_DAY = /^([01]?\d|2[0-3]):([0-5]\d)$/;
 const TIMESTAMP =
   /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
 
-const START_TIME_TYPE: ValueType<StartTime> = {
-  placeholder: "WHEN",
-  allowed: "a time such as 03:00, +2h or 2027-01-31T03:00+01:00",
-  parse: (text) => parsedValue(parseStartTime(text)),
-};
-
-/** `--at`. */
-const AT_OPTION: OptionSpec<StartTime | null> = valueOption(
-  START_TIME_TYPE,
-  {
-    help:
-      `Have the cluster do it later, at ${START_TIME_TYPE.allowed}; without a zone, this machine's applies`,
-  },
+const START_TIME_TYPE = valueType(
+  "WHEN",
+  "a time such as 03:00, +2h or 2027-01-31T03:00+01:00",
+  parseStartTime,
 );
 
 /** The options of a command that can be scheduled. */
 export const SCHEDULE_OPTIONS = {
-  at: AT_OPTION,
-  wait: flagOption({ help: "With --at: wait for the end, until --timeout" }),
+  at: valueOption(
+    START_TIME_TYPE,
+    `Have the cluster do it later, at ${START_TIME_TYPE.allowed}; without a zone, this machine's applies`,
+  ),
+  wait: flagOption("With --at: wait for the end, until --timeout"),
   ...CONFIRM_OPTIONS,
 };
 
@@ -169,26 +66,21 @@ export async function submitJob(
   session: CtlSession,
   body: object,
   wait: boolean,
-): Promise<number> {
-  const job = await session.client.call(JOB_RESPONSE, {
-    method: "POST",
-    path: "/v1/schedule",
-    body: { ...body, author: currentAuthor(session) },
-    isIdempotent: false,
-    checkCommand: "pgraft ctl schedule",
-  });
+): Outcome {
+  const job = await session.client.post(JOB_RESPONSE, "/v1/schedule", {
+    ...body,
+    author: currentAuthor(session),
+  }, { checkCommand: "pgraft ctl schedule" });
   const name = `Job ${job.id}`;
   const hint =
     `pgraft ctl schedule shows it; pgraft ctl flush ${job.id} cancels it`;
   if (job.at_ms !== null && !wait) {
-    await printSuccess(
-      session,
+    return await session.printSuccess(
       job,
       `${name}, ${escapeLine(job.what)}, starts at ${
         formatUtc(job.at_ms)
       }\n${hint}`,
     );
-    return EXIT.ok;
   }
   const ended = await followWork(session, {
     name,
@@ -202,27 +94,32 @@ export async function submitJob(
     },
   });
   if (ended.state !== "done") {
-    throw new CommandFailure(
+    throw commandFailure(
       `${name} has not finished. ${ended.text}`,
-      EXIT.failure,
-      [
-        ...ended.nodes.map((id) => `Node ${id} was restarted before that`),
-        "pgraft ctl status shows the cluster as it is now",
-      ],
+      ...ended.nodes.map((id) => `Node ${id} was restarted before that`),
+      "pgraft ctl status shows the cluster as it is now",
     );
   }
-  await printSuccess(session, ended, escapeLine(ended.text));
-  return EXIT.ok;
+  await session.printSuccess(ended, escapeLine(ended.text));
 }
 
 /** Returns a time in Unix milliseconds, given the present; null for at once. */
 type StartTime = (now: Date) => number | null;
 
-function nextTimeOfDay(now: Date, hours: number, minutes: number): number {
-  const onDay = (day: number): number =>
-    new Date(now.getFullYear(), now.getMonth(), day, hours, minutes).getTime();
-  const today = onDay(now.getDate());
-  return today > now.getTime() ? today : onDay(now.getDate() + 1);
+/** Returns the next (1) or the last (-1) moment at which this machine's clock shows a time such as `03:00`. */
+export function timeOfDay(now: Date, text: string, direction: 1 | -1): number {
+  const [hours, minutes, seconds = 0] = text.split(":").map(Number);
+  const inDays = (days: number): number =>
+    new Date(
+      now.getFullYear(),
+      now.getMonth(),
+      now.getDate() + days,
+      hours,
+      minutes,
+      seconds,
+    ).getTime();
+  const isAhead = inDays(0) > now.getTime();
+  return inDays(isAhead === (direction === 1) ? 0 : direction);
 }
 
 /** Parses the value of `--at`; null if it is no time. */
@@ -232,8 +129,7 @@ export function parseStartTime(text: string): StartTime | null {
     const delayMs = parseDurationMs(text.slice(1), { unit: "s" });
     return delayMs === null ? null : (now) => now.getTime() + delayMs;
   }
-  const [, hours, minutes] = TIME_OF_DAY.exec(text) ?? [];
-  if (hours) return (now) => nextTimeOfDay(now, Number(hours), Number(minutes));
+  if (TIME_OF_DAY.test(text)) return (now) => timeOfDay(now, text, 1);
   const atMs = parseTimestamp(text);
   return atMs === null ? null : () => atMs;
 }
@@ -250,3 +146,148 @@ export function parseTimestamp(text: string): number | null {
     ? atMs
     : null;
 }
+
+function describeChange(id: string, answer: ChangeJson): string {
+  switch (answer.state) {
+    case "committed":
+      return "The change was committed; any work that it started continues (pgraft ctl status)";
+    case "begun":
+      return "The change was started: pgraft ctl nodes list shows whether it was applied";
+    case "refused":
+      return `The change was refused and had no effect: ${
+        formatCell(answer.why)
+      }`;
+    case "cancelled":
+      return "The change was cancelled: it was not applied, and never will be";
+    case "over":
+      return "The change is too old for its outcome to be known, and can no longer be applied: check the current state";
+    default:
+      return `The change is unknown and may still be applied: pgraft ctl change ${id} --cancel prevents that`;
+  }
+}
+
+async function printChange(
+  session: CtlSession,
+  id: string,
+  cancels: boolean,
+): Outcome {
+  const answer = await session.client.call(CHANGE_RESPONSE, {
+    method: cancels ? "DELETE" : "GET",
+    path: `/v1/changes/${encodeURIComponent(id)}`,
+    isIdempotent: true,
+  });
+  await session.print(answer, escapeLine(describeChange(id, answer)));
+  const isKnown = !["unknown", "begun", "over"].includes(
+    answer.state,
+  );
+  return isKnown ? EXIT.ok : EXIT.unknown;
+}
+
+export const CHANGE_COMMAND: CliCommand = ctlCommand({
+  path: "ctl change",
+  summary: "Look up or cancel a change whose outcome is unknown",
+  about: [
+    "A command that can't know whether its change happened prints the change's ID and exits with 4. " +
+    "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
+  ],
+  examples: {
+    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11":
+      "Check whether the change was applied",
+    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel":
+      "Cancel the change, unless it was already applied",
+  },
+  options: {
+    cancel: flagOption("Cancel the change, unless it is committed"),
+  },
+  args: {
+    id: requiredArgument(
+      textType("ID"),
+      "The change ID that the failed command printed",
+    ),
+  },
+  run: ({ args: { id }, options: { cancel } }, session) =>
+    printChange(session, id, cancel),
+});
+
+/** The commands that list and cancel jobs. */
+export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl schedule",
+    summary:
+      "List scheduled and running switchovers and restarts, and how the last ended",
+    about: [
+      "switchover --at and restart --at add a job. The leader runs one at a time. " +
+      "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
+    ],
+    examples: {
+      "pgraft ctl schedule": "See whether last night's restart has worked",
+    },
+    run: async (_call, session) => {
+      const jobs = await fetchJobs(session);
+      const rows = jobs.map((
+        { id, at_ms: atMs, what, state },
+      ) => [
+        String(id),
+        atMs === null ? "at once" : formatUtc(atMs),
+        state,
+        what,
+      ]);
+      const notes = jobs.map(({ id, author, text }) =>
+        escapeLine(`${id}, by ${author}${text && `: ${text}`}`)
+      );
+      const lines = [
+        ...tableLines(["JOB", "START", "STATE", "WHAT"], rows, session.paint),
+        "",
+        ...notes,
+      ];
+      await session.print(
+        { jobs },
+        jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"),
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl flush",
+    summary:
+      "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
+    examples: {
+      "pgraft ctl flush switchover": "Cancel all scheduled switchovers",
+      "pgraft ctl flush 412": "Cancel one job",
+    },
+    options: {
+      ...CONFIRM_OPTIONS,
+      yes: flagOption("Has no effect: flush does not ask"),
+    },
+    args: {
+      what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed),
+    },
+    run: async ({ options: { dryRun }, args: { what } }, session) => {
+      const ids = /^\d/.test(what)
+        ? [Number(what)]
+        : (await fetchJobs(session)).filter((job) =>
+          job.kind === what && !hasEnded(job)
+        ).map(({ id }) => id);
+      if (
+        !await session.mayProceed(
+          { yes: true, dryRun },
+          ids.map((id) => `Job ${id} is cancelled unless it has ended.`),
+        )
+      ) return;
+      const jobs: JobJson[] = [];
+      for (const id of ids) {
+        jobs.push(
+          await session.client.delete(JOB_RESPONSE, `/v1/schedule/${id}`, {
+            isIdempotent: true,
+          }),
+        );
+      }
+      const lines = jobs.map(({ id, text }) =>
+        escapeLine(`Job ${id}: ${text}`)
+      );
+      await session.printSuccess(
+        { jobs },
+        lines.join("\n") || `No ${what} is scheduled`,
+      );
+    },
+  }),
+];

@@ -1,5 +1,6 @@
-import { resolve } from "node:path";
-import { nullIfMissing, parsedValue, type ValueType } from "../../base/mod.ts";
+import { join, resolve } from "node:path";
+import { nullIfMissing } from "../../base/mod.ts";
+import { LOCAL_LOGIN_RESPONSE } from "../../server/health/schemas.ts";
 import {
   EXTENSION_RESPONSE,
   type ExtensionJson,
@@ -10,33 +11,49 @@ import {
 } from "../../server/platform/os/root_files.ts";
 import {
   type CliCommand,
-  type CommandGroup,
   defineCommand,
-  defineGroup,
   FILE_TYPE,
+  flagOption,
   optionalArgument,
   optionWithDefault,
+  type Outcome,
   requiredArgument,
   restArguments,
   textType,
   valueOption,
+  type Values,
+  valueType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { untilInterrupted } from "./change.ts";
 import {
-  ctlCommand,
-  type CtlSession,
-  printNote,
-  printSuccess,
-  readNamedText,
-} from "./session.ts";
-import {
-  LOGIN_OPTIONS,
-  resolveSqlLogin,
-  type SqlLogin,
-  type SqlSession,
-} from "./sql_session.ts";
+  commandFailure,
+  escapeLine,
+  type Io,
+  readExactText,
+  untilInterrupted,
+  usageFailure,
+} from "../io.ts";
+import { chooseMember, MEMBER_OPTIONS } from "./lookups.ts";
+import { ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
+import type { SqlLogin, SqlSession } from "./sql_session.ts";
 import { waitTimeoutOption } from "./status.ts";
+
+/** The options that say where and as whom to log in. */
+const LOGIN_OPTIONS = {
+  ...MEMBER_OPTIONS,
+  dbname: valueOption(textType("NAME"), "The database; by default postgres", {
+    short: "d",
+    env: "PGDATABASE",
+  }),
+  username: valueOption(
+    textType("USER"),
+    "The user; by default the superuser",
+    { short: "U", env: "PGUSER" },
+  ),
+  password: flagOption(
+    "Ask for the password, instead of using PGPASSWORD or ~/.pgpass",
+    { short: "W" },
+  ),
+};
 
 const OPTIONS = { ...LOGIN_OPTIONS, timeout: waitTimeoutOption(60) };
 const ABOUT_LOGIN =
@@ -49,10 +66,10 @@ const SQL: CliCommand = ctlCommand({
   summary:
     "Open psql on the primary or another member; without psql, a small prompt",
   about: [ABOUT_LOGIN],
-  examples: [{ line: "pgraft ctl sql", does: "Work on the primary" }, {
-    line: "pgraft ctl sql --member node2 -- --list",
-    does: "Pass options on to psql",
-  }],
+  examples: {
+    "pgraft ctl sql": "Work on the primary",
+    "pgraft ctl sql --member node2 -- --list": "Pass options on to psql",
+  },
   options: OPTIONS,
   args: { rest: restArguments("ARGUMENT", "Arguments for psql, after --") },
   run: async ({ options, args: { rest } }, session) => {
@@ -60,73 +77,88 @@ const SQL: CliCommand = ctlCommand({
     const code = await nullIfMissing(runPsql(session, login, rest));
     if (code !== null) return code;
     if (rest.length > 0) {
-      throw new CommandFailure(
+      throw usageFailure(
         "psql is not installed; leave its arguments out, or use pgraft ctl query",
-        EXIT.usage,
       );
     }
     if (session.io.inIsTerminal) return await runPrompt(session, login);
     return await runOnce(
       session,
       login,
-      await readNamedText(session.io, "-"),
+      await readExactText(session.io, "-"),
     );
   },
 });
 
-const QUERY: CliCommand = ctlCommand({
-  path: "ctl query",
-  summary: "Run SQL on the primary or another member, and print the result",
-  about: [
-    "Several statements run in one transaction, and the last rows are printed. Values are texts, also in JSON.",
-    ABOUT_LOGIN,
-  ],
-  examples: [
-    { line: "pgraft ctl query 'select now()'", does: "Ask the primary" },
-    {
-      line: "pgraft ctl query -r standby -U app -d shop -f report.sql -o csv",
-      does: "Export from a standby",
-    },
-  ],
-  options: {
-    command: valueOption(textType("SQL"), {
-      short: "c",
-      help: "The same as the argument",
-    }),
-    file: valueOption(FILE_TYPE, {
-      short: "f",
-      help: "Read the statements from this file; - for standard input",
-    }),
-    ...OPTIONS,
-  },
-  args: { sql: optionalArgument(textType("SQL"), "The statements") },
-  run: async ({ options, args: { sql } }, session) => {
-    const { command, file } = options;
-    const [given, ...more] = [sql, command, file].filter((one) => one !== null);
-    if (given === undefined || more.length > 0) {
-      throw new CommandFailure(
-        "Give one of SQL, --command and --file",
-        EXIT.usage,
-      );
-    }
-    const text = file === null ? given : await readNamedText(session.io, file);
-    return await runOnce(
-      session,
-      await resolveSqlLogin(session, options),
-      text,
+/** Finds the member. The superuser on the member's own machine uses the socket, which needs no password. */
+async function resolveSqlLogin(
+  session: CtlSession,
+  options: Values<typeof LOGIN_OPTIONS>,
+): Promise<SqlLogin> {
+  const { client, io } = session;
+  const member = await chooseMember(session, options);
+  const local = client.isLocal
+    ? await client.get(LOCAL_LOGIN_RESPONSE, "/v1/local-login").catch(() =>
+      null
+    )
+    : null;
+  const user = options.username ?? local?.superuser ?? "postgres";
+  const directory = local?.id === member.id && local.superuser === user
+    ? local.socket_directory
+    : null;
+  const isUsable = directory !== null &&
+    await Deno.stat(join(directory, `.s.PGSQL.${member.port}`)).catch(() =>
+      null
     );
-  },
-});
+  const login = {
+    ...member,
+    ...isUsable && { host: directory },
+    user,
+    database: options.dbname ?? "postgres",
+  };
+  const password = options.password
+    ? await promptForPassword(io, `Password of ${user}`)
+    : io.env["PGPASSWORD"] ||
+      findInPgpass(await readPgpass(io), [
+        member.host,
+        String(member.port),
+        login.database,
+        user,
+      ]);
+  return { ...login, password };
+}
 
-/** The commands that run SQL. */
-export const SQL_COMMANDS: readonly CliCommand[] = [SQL, QUERY];
+/** Like libpq, ignores a file that others can read. */
+async function readPgpass({ env }: Io): Promise<string> {
+  const path = env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
+  const info = await Deno.stat(path).catch(() => null);
+  return info?.isFile && ((info.mode ?? 0) & 0o077) === 0
+    ? await Deno.readTextFile(path)
+    : "";
+}
+
+/** Returns the first password in a password file for a host, port, database and user; empty if there is none. */
+export function findInPgpass(text: string, wanted: readonly string[]): string {
+  const unescape = (field = ""): string => field.replaceAll(/\\(.)/g, "$1");
+  for (const line of text.split(/\r?\n/)) {
+    const fields = [...`${line}:`.matchAll(/((?:\\.|[^:\\])*):/g)].map((
+      [, field],
+    ) => field);
+    if (
+      wanted.every((one, at) =>
+        fields[at] === "*" || unescape(fields[at]) === one
+      )
+    ) return unescape(fields[4]);
+  }
+  return "";
+}
 
 /** Imports the driver lazily, so that other commands start faster. */
 async function connect(
   session: CtlSession,
   login: SqlLogin,
 ): Promise<SqlSession> {
-  return await (await import("./sql_session.ts")).openSqlSession(
+  return await (await import("./sql_session.ts")).SqlSession.open(
     session,
     login,
   );
@@ -136,14 +168,11 @@ async function runOnce(
   session: CtlSession,
   login: SqlLogin,
   text: string,
-): Promise<number> {
+): Outcome {
   await using sql = await connect(session, login);
   const error = await sql.run(text);
-  if (error === null) return EXIT.ok;
-  throw new CommandFailure(
-    `Failed on node ${login.id}: ${error}`,
-    EXIT.failure,
-  );
+  if (error === null) return;
+  throw commandFailure(`Failed on node ${login.id}: ${error}`);
 }
 
 async function runPsql(
@@ -173,18 +202,17 @@ async function runPsql(
 async function runPrompt(
   session: CtlSession,
   login: SqlLogin,
-): Promise<number> {
+): Outcome {
   const { io, signal } = session;
   const { endsWithSemicolon } = await import("../../server/sql/statements.ts");
   await using sql = await connect(session, login);
-  await printNote(
-    session,
+  await session.note(
     `Node ${login.id}, without psql: end statements with ; and leave with \\q`,
   );
   for (let text = "";;) {
     await io.err(escapeLine(`${login.database}${text === "" ? "=" : "-"}> `));
     const line = await Promise.race([io.readLine(), untilInterrupted(signal)]);
-    if (line === null || line.trim() === "\\q") return EXIT.ok;
+    if (line === null || line.trim() === "\\q") return;
     text = (text + line).trimStart();
     if (!text.startsWith("\\") && !endsWithSemicolon(text)) continue;
     const error = text.startsWith("\\")
@@ -195,12 +223,11 @@ async function runPrompt(
   }
 }
 
-const DATABASE_TYPE: ValueType<string> = {
-  placeholder: "DATABASE",
-  allowed: "the name of a database",
-  offer: "nothing",
-  parse: (text) => parsedValue(text || null),
-};
+const DATABASE_TYPE = valueType(
+  "DATABASE",
+  "the name of a database",
+  (text) => text || null,
+);
 
 const ACTIONS: ReadonlyMap<string, string> = new Map([
   ["created", "was made"],
@@ -228,24 +255,22 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
   const way = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
   if (way.kind !== "others") return;
-  throw new CommandFailure(
+  throw commandFailure(
     `The files can't be put into ${directory}: users other than root can change ${way.path}; ` +
       "run this as the directory's owner, or let only root write there",
-    EXIT.failure,
   );
 }
 
 /** Commands about the extension. */
-export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
-  defineGroup({
+export const EXTENSION_COMMANDS: readonly CliCommand[] = [
+  {
     path: "ctl extension",
     summary: "The SQL functions of pgraft in a database",
-    examples: [{
-      line: "pgraft ctl extension install --database app",
-      does: "Install the functions in the database app",
-    }],
-    options: {},
-  }),
+    examples: {
+      "pgraft ctl extension install --database app":
+        "Install the functions in the database app",
+    },
+  },
   ctlCommand({
     path: "ctl extension install",
     summary: "Install the extension's files, and create the extension",
@@ -253,33 +278,27 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
       "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
       "extension directory can't be written, the functions are made as plain SQL.",
     ],
-    examples: [
-      {
-        line: "pgraft ctl extension install",
-        does: "Create the extension in the database postgres",
-      },
-      {
-        line: "pgraft ctl extension install --database app",
-        does: "Create the extension in the database app",
-      },
-    ],
-    options: {
-      database: optionWithDefault(DATABASE_TYPE, "postgres", {
-        help: "The database to install into",
-        fallback: "default postgres",
-      }),
+    examples: {
+      "pgraft ctl extension install":
+        "Create the extension in the database postgres",
+      "pgraft ctl extension install --database app":
+        "Create the extension in the database app",
     },
-    args: {},
+    options: {
+      database: optionWithDefault(
+        DATABASE_TYPE,
+        "postgres",
+        "The database to install into",
+      ),
+    },
     run: async ({ options }, session) => {
-      const answer = await session.client.call(EXTENSION_RESPONSE, {
-        method: "POST",
-        path: "/v1/extension",
-        body: { database: options.database },
-        isIdempotent: false,
-        isLocal: true,
-      });
-      await printSuccess(session, answer, describeInstall(answer));
-      return EXIT.ok;
+      const answer = await session.client.post(
+        EXTENSION_RESPONSE,
+        "/v1/extension",
+        { database: options.database },
+        { isLocal: true },
+      );
+      await session.printSuccess(answer, describeInstall(answer));
     },
   }),
   defineCommand({
@@ -289,11 +308,10 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
       "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
       "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
     ],
-    examples: [{
-      line: 'pgraft ctl extension files "$(pg_config --sharedir)/extension"',
-      does: "Put them where the installed server looks",
-    }],
-    options: {},
+    examples: {
+      'pgraft ctl extension files "$(pg_config --sharedir)/extension"':
+        "Put them where the installed server looks",
+    },
     args: {
       directory: requiredArgument(
         FILE_TYPE,
@@ -308,30 +326,72 @@ export const EXTENSION_COMMANDS: readonly (CliCommand | CommandGroup)[] = [
       );
       const done = await writeExtensionFiles(directory);
       if (done.kind === "not_writable") {
-        throw new CommandFailure(
+        throw commandFailure(
           `The files can't be put into ${directory}: ${done.why}`,
-          EXIT.failure,
         );
       }
       await io.out(
         `The files of the extension in ${directory} are of version ${done.version}\n`,
       );
-      return EXIT.ok;
     },
   }),
   defineCommand({
     path: "ctl extension sql",
     summary: "Print the functions as plain SQL, to be run by a superuser",
-    examples: [{
-      line: "pgraft ctl extension sql | psql -1 -d app",
-      does: "Create the functions without contacting a node",
-    }],
-    options: {},
-    args: {},
+    examples: {
+      "pgraft ctl extension sql | psql -1 -d app":
+        "Create the functions without contacting a node",
+    },
     run: async (_call, { io }) => {
       const { plainSql } = await import("../../pg/sql/script.ts");
       await io.out(plainSql());
-      return EXIT.ok;
+    },
+  }),
+];
+
+/** The commands that run SQL. */
+export const SQL_COMMANDS: readonly CliCommand[] = [
+  SQL,
+  ctlCommand({
+    path: "ctl query",
+    summary: "Run SQL on the primary or another member, and print the result",
+    about: [
+      "Several statements run in one transaction, and the last rows are printed. Values are texts, also in JSON.",
+      ABOUT_LOGIN,
+    ],
+    examples: {
+      "pgraft ctl query 'select now()'": "Ask the primary",
+      "pgraft ctl query -r standby -U app -d shop -f report.sql -o csv":
+        "Export from a standby",
+    },
+    options: {
+      command: valueOption(textType("SQL"), "The same as the argument", {
+        short: "c",
+      }),
+      file: valueOption(
+        FILE_TYPE,
+        "Read the statements from this file; - for standard input",
+        { short: "f" },
+      ),
+      ...OPTIONS,
+    },
+    args: { sql: optionalArgument(textType("SQL"), "The statements") },
+    run: async ({ options, args: { sql } }, session) => {
+      const { command, file } = options;
+      const [given, ...more] = [sql, command, file].filter((one) =>
+        one !== null
+      );
+      if (given === undefined || more.length > 0) {
+        throw usageFailure("Give one of SQL, --command and --file");
+      }
+      const text = file === null
+        ? given
+        : await readExactText(session.io, file);
+      return await runOnce(
+        session,
+        await resolveSqlLogin(session, options),
+        text,
+      );
     },
   }),
 ];

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { findInPgpass } from "./sql_session.ts";
+import { findInPgpass } from "./sql.ts";
 
 Deno.test("the first matching line of a password file counts, with wildcards and escapes", () => {
   const text =

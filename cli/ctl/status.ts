@@ -1,9 +1,5 @@
 import { pollUntil, systemClock } from "../../base/mod.ts";
-import {
-  CLUSTER_RESPONSE,
-  type ClusterJson,
-  type MemberJson,
-} from "../../server/ha/schemas.ts";
+import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import {
   STATUS_RESPONSE,
   type StatusJson,
@@ -14,7 +10,7 @@ import {
   optionWithDefault,
   secondsType,
 } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT } from "../io.ts";
+import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
 import {
   formatCell,
   type TableCell,
@@ -31,18 +27,13 @@ import {
   serviceLines,
   stateCell,
 } from "./postgres.ts";
-import { ctlCommand, type CtlSession, printNote } from "./session.ts";
+import { ctlCommand, type CtlSession } from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const POLL_MS = 200;
 const DAY_MS = 86_400_000;
 
-/**
- * Formats an elapsed time.
- *
- * @param ms The time in milliseconds.
- * @returns `12 ms` or `3.4 s`; a hyphen where it is not known.
- */
+/** Formats an elapsed time. */
 export function formatElapsed(ms: number | null): string {
   if (ms === null) return "-";
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
@@ -145,7 +136,7 @@ function nodeLine(node: StatusJson): string {
   const { raft } = node;
   const waiting = node.waiting_for ?? "";
   const serverLog = node.server_log ?? "";
-  const words = [
+  const words = compact([
     node.state,
     formatCell(raft?.role),
     `applied ${formatCell(raft?.applied_index)} of ${
@@ -153,10 +144,10 @@ function nodeLine(node: StatusJson): string {
     }`,
     `up ${formatElapsed(node.uptime_ms)}`,
     `version ${node.version}`,
-    ...(node.disk_full ? ["disk full"] : []),
-    ...(serverLog === "" ? [] : [`PostgreSQL's log ${serverLog}`]),
-    ...(waiting === "" ? [] : [`waiting for ${waiting}`]),
-  ];
+    node.disk_full && "disk full",
+    serverLog !== "" && `PostgreSQL's log ${serverLog}`,
+    waiting !== "" && `waiting for ${waiting}`,
+  ]);
   const name = `${node.name} (${node.id})`;
   return escapeLine(`This node ${name}: ${words.join(", ")}`);
 }
@@ -167,7 +158,7 @@ export async function fetchClusterStatus(
   isWide = false,
 ): Promise<WatchOutput> {
   const { client } = session;
-  const cluster = await client.get(CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await client.cluster();
   const node = await client.get(STATUS_RESPONSE, "/v1/status");
   const isGood = cluster.has_quorum && hasLeader(cluster);
   const lines = [
@@ -182,12 +173,11 @@ export async function fetchClusterStatus(
   ];
   return {
     body: { cluster, node },
-    text: lines.join("\n"),
+    text: lines,
     exitCode: isGood ? EXIT.ok : EXIT.noLeader,
   };
 }
 
-/** `pgraft ctl status`. */
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
   aliases: [
@@ -202,16 +192,13 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     "quorum, whether or not there is a primary. With --json: the answers of " +
     "/v1/cluster and /v1/status as cluster and node.",
   ],
-  examples: [
-    { line: "pgraft ctl status", does: "Ask the node on this machine" },
-    {
-      line: "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status",
-      does: "Ask the first of two nodes that answers",
-    },
-    { line: "pgraft ctl status --watch", does: "Refresh until Ctrl-C" },
-  ],
+  examples: {
+    "pgraft ctl status": "Ask the node on this machine",
+    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status":
+      "Ask the first of two nodes that answers",
+    "pgraft ctl status --watch": "Refresh until Ctrl-C",
+  },
   options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
-  args: {},
   run: ({ options }, session) =>
     printOrWatch(
       session,
@@ -222,11 +209,12 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
 
 /** `--timeout` of a command that waits for long work. */
 export function waitTimeoutOption(minutes: number): OptionSpec<number> {
-  return optionWithDefault(secondsType("TIME", 1, DAY_MS), minutes * 60_000, {
-    short: "t",
-    help: "How long to wait for the end",
-    fallback: `default ${minutes}min`,
-  });
+  return optionWithDefault(
+    secondsType("TIME", 1, DAY_MS),
+    `${minutes}min`,
+    "How long to wait for the end",
+    { short: "t" },
+  );
 }
 
 /** Work that the cluster does while ctl watches. */
@@ -258,7 +246,7 @@ export async function followWork<T>(
     const { text, result } = await look();
     // Print one line per 10 % of a clone.
     const step = text.replace(/\d %$/, "");
-    if (step !== printed && text !== "") await printNote(session, text);
+    if (step !== printed && text !== "") await session.note(text);
     printed = step;
     return result;
   }, { clock, timeoutMs, everyMs: POLL_MS, signal }).catch((error) => {
@@ -281,9 +269,6 @@ export async function followWork<T>(
         [hint],
       );
   }
-  await printNote(
-    session,
-    `Waited ${formatElapsed(clock.nowMs() - startedMs)}`,
-  );
+  await session.note(`Waited ${formatElapsed(clock.nowMs() - startedMs)}`);
   return found;
 }

@@ -3,8 +3,12 @@ import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { SESSIONS_RESPONSE } from "../../server/health/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { createPaint } from "../io.ts";
-import type { TopFrame } from "./top_frame.ts";
-import { pressTopKey, type TopScreen, topScreenLines } from "./top_live.ts";
+import {
+  pressTopKey,
+  type TopFrame,
+  type TopScreen,
+  topScreenLines,
+} from "./top.ts";
 
 function frameOf(pids: readonly number[]): TopFrame {
   const evil = `\x1b[2J\x9b${"x".repeat(200)}`;

@@ -1,6 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { createPaint, systemIo } from "../io.ts";
-import { type DemoCheckReport, printReport, reportLines } from "./check.ts";
+import { type DemoCheckReport, printReport, reportLines } from "./run.ts";
 
 const REPORT: DemoCheckReport = {
   ok: true,

@@ -1,13 +1,11 @@
 import * as v from "valibot";
 import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
-import { readProblem } from "../ctl/problem.ts";
-import { createPaint, escapeLine, EXIT, type Io } from "../io.ts";
-import {
-  type DemoClusterStatus,
-  type DemoNodeProcess,
-  fetchDemoStatus,
-} from "./cluster.ts";
+import { readProblem } from "../ctl/client.ts";
+import { createPaint, escapeLine, type Io, untilInterrupted } from "../io.ts";
+import type { LocalNode, NodeCondition } from "../lab/cluster.ts";
+import type { Demo } from "./demo.ts";
 import {
   clientReport,
   DEMO_ACTIONS,
@@ -18,8 +16,6 @@ import {
   renderDemoScreen,
   type ScreenEvent,
 } from "./screen.ts";
-import type { RunningDemo } from "./session.ts";
-import { connectToDemoPrimary, verifyDemoRows } from "./writer.ts";
 
 const FRAME_MS = 200;
 /** How often the page's buttons are looked at, and how many looks lie between two reports to it. */
@@ -41,375 +37,308 @@ const REQUEST_PATH = "/v1/kv/demo/request?stale=true";
 const STATUS_PATH = "/v1/kv/demo/status";
 const TIMEOUT_MS = 500;
 
-interface LiveState {
-  readonly demo: RunningDemo;
-  readonly io: Io;
-  readonly ending: AbortController;
-  events: ScreenEvent[];
-  /** Whether the last event's gap still grows. */
-  isMeasuring: boolean;
-  /** The primary at the start of the last event. */
-  former: DemoClusterStatus["primary"];
-  view: DemoClusterStatus | null;
-  lost: number | null;
-  note: string;
-  isPageOpen: boolean;
-  /** The user's running action, or null. */
-  acting: Promise<void> | null;
-}
+/** The interactive demo: a screen, keys, and the buttons of the page. */
+export class LiveDemo {
+  readonly #demo: Demo;
+  readonly #io: Io;
+  readonly #quitting = new AbortController();
+  readonly #signal: AbortSignal;
+  readonly #events: ScreenEvent[] = [];
+  /** The event whose gap still grows. */
+  #measured: ScreenEvent | null = null;
+  /** The primary's epoch at the start of the last event. */
+  #formerEpoch: number | undefined;
+  #view: ClusterJson | null = null;
+  #lost: number | null = null;
+  #note = "";
+  #isPageOpen = false;
+  /** The user's running action. */
+  #acting: Promise<void> | null = null;
 
-/** Describes whether the primary has changed since the last event. */
-function outcomeOf({ view, former }: LiveState): string {
-  const now = view?.primary ?? null;
-  if (now === null) return "";
-  return now.epoch === former?.epoch
-    ? `node ${now.id} is the primary as before`
-    : `node ${now.id} is the primary, in epoch ${now.epoch}`;
-}
-
-/** Updates the last event's write gap. Returns the event when its measurement ends. */
-function measure(live: LiveState): ScreenEvent | null {
-  const { writer } = live.demo;
-  const last = live.events.at(-1);
-  if (last === undefined || !live.isMeasuring) return null;
-  const isOver = writer.sinceMark() >= ROWS_AFTER && outcomeOf(live) !== "";
-  const event: ScreenEvent = {
-    ...last,
-    gapMs: writer.gapMs(),
-    outcome: isOver ? outcomeOf(live) : "",
-  };
-  live.events = [...live.events.slice(0, -1), event];
-  if (!isOver) return null;
-  live.isMeasuring = false;
-  return event;
-}
-
-function screenOf(live: LiveState): DemoScreen {
-  const { demo, view, events, lost, note } = live;
-  const { cluster, writer, programs, root } = demo;
-  const { acknowledged, silentMs } = writer.ledger();
-  return {
-    programs,
-    root,
-    password: cluster.password,
-    page: { url: cluster.pageUrl, isOpen: live.isPageOpen },
-    nodes: cluster.nodes.map(({ id, ports, condition }) => ({
-      id,
-      ports,
-      condition: condition(),
-    })),
-    view,
-    acknowledged,
-    silentMs,
-    lost,
-    events,
-    note,
-  };
-}
-
-/** Redraws in place, so that nothing flickers. */
-async function draw(live: LiveState): Promise<void> {
-  const { io } = live;
-  const all = renderDemoScreen(screenOf(live), createPaint(io.color));
-  const lines = fitToTerminal(all, Deno.consoleSize());
-  await io.out(
-    `\x1b[H${lines.map((line) => `${line}\x1b[K`).join("\r\n")}\r\n\x1b[J`,
-  );
-}
-
-async function perform(
-  live: LiveState,
-  action: Exclude<DemoAction, "quit">,
-): Promise<void> {
-  live.note = "";
-  const { demo: { cluster, writer }, view } = live;
-  measure(live);
-  live.isMeasuring = false;
-  live.former = view?.primary ?? null;
-  writer.mark();
-  try {
-    await recordResult(live, await runDemoAction(action, cluster.nodes, view));
-  } catch (error) {
-    live.note = escapeLine(messageOf(error));
-  } finally {
-    live.acting = null;
+  constructor(demo: Demo, io: Io) {
+    this.#demo = demo;
+    this.#io = io;
+    this.#signal = AbortSignal.any([demo.signal, this.#quitting.signal]);
   }
-}
 
-async function recordResult(
-  live: LiveState,
-  done: DemoActionResult,
-): Promise<void> {
-  if (done.kind === "refused") {
-    live.note = escapeLine(done.why);
-    if (!live.io.outIsTerminal) await live.io.out(`${live.note}\n`);
-    return;
-  }
-  live.events.push({ what: done.what, gapMs: 0, outcome: "" });
-  live.isMeasuring = true;
-}
-
-async function refreshScreen(live: LiveState): Promise<void> {
-  const { demo, io, ending: { signal } } = live;
-  while (!signal.aborted) {
-    live.view = await fetchDemoStatus(demo.cluster.nodes);
-    const over = measure(live);
-    if (io.outIsTerminal) await draw(live);
-    else if (over !== null) await io.out(`${eventLine(over)}\n`);
-    await pause(systemClock(), FRAME_MS, signal);
-  }
-}
-
-/** Periodically verifies that the primary has every acknowledged row. */
-async function check(live: LiveState): Promise<void> {
-  const { demo: { cluster, writer }, ending: { signal } } = live;
-  while (!signal.aborted) {
-    const ledger = writer.ledger();
-    const connection = await connectToDemoPrimary(
-      cluster.targets,
-      CONNECT_TIMEOUT_MS,
-    );
+  /** Runs until the user quits or interrupts. */
+  async run(): Promise<void> {
+    const io = this.#io;
+    this.#view = await this.#demo.view();
     try {
-      if (connection !== null) {
-        live.lost = (await verifyDemoRows(connection, ledger)).lost;
-      }
-    } catch {
-      // The primary failed during the check. Keep the previous result.
+      await io.out(
+        io.outIsTerminal
+          ? `${SHOW.hideCursor}\x1b[2J`
+          : `${this.#render().join("\n")}\n`,
+      );
+      await Promise.race([
+        Promise.all([
+          this.#repeat(FRAME_MS, () => this.#refresh()),
+          // If the primary fails during a check, the previous result stays.
+          this.#repeat(VERIFY_EVERY_MS, () => this.#verify().catch(() => {})),
+          this.#servePage(),
+          openInBrowser(this.#demo.pageUrl, io, this.#signal).then((isOpen) =>
+            this.#isPageOpen = isOpen
+          ),
+        ]),
+        this.#handleInput(),
+      ]);
     } finally {
-      connection?.close();
+      this.#quitting.abort();
+      await this.#acting;
+      if (io.outIsTerminal) await io.out(`${SHOW.showCursor}\n`);
     }
-    await pause(systemClock(), VERIFY_EVERY_MS, signal);
   }
-}
 
-/** Carries out what the page's buttons ask for, and tells the page what the client sees. */
-async function servePage(live: LiveState): Promise<void> {
-  const { demo: { cluster: { nodes } }, ending: { signal } } = live;
-  let doneRevision = 0;
-  for (let polls = 0; !signal.aborted; polls++) {
-    if (polls % POLLS_PER_REPORT === 0) {
-      await publishDemoStatus(nodes, clientReport(screenOf(live)));
+  async #repeat(
+    everyMs: number,
+    step: (count: number) => Promise<void>,
+  ): Promise<void> {
+    for (let count = 0; !this.#signal.aborted; count++) {
+      await step(count);
+      await pause(systemClock(), everyMs, this.#signal);
     }
-    const request = await readPageRequest(nodes);
-    const isNew = request !== null && request.revision > doneRevision;
-    if (isNew && live.acting === null && !signal.aborted) {
-      doneRevision = request.revision;
-      live.acting = perform(live, request.action);
-    }
-    await pause(systemClock(), PAGE_POLL_MS, signal);
   }
-}
 
-async function openPage(live: LiveState): Promise<void> {
-  const { demo: { cluster }, io, ending: { signal } } = live;
-  live.isPageOpen = await openInBrowser(cluster.pageUrl, io, signal);
-}
-
-async function handleInput(live: LiveState): Promise<void> {
-  for await (const action of readActions(live.io, live.ending.signal)) {
-    if (action === "quit") return live.ending.abort();
-    // Ignore keys during an action: the user pressed them with an outdated screen.
-    if (live.acting !== null) continue;
-    live.acting = perform(live, action);
-    if (!live.io.inIsTerminal) await live.acting;
+  #screen(): DemoScreen {
+    const { postgres, root, password, pageUrl, nodes, writer, silentMs } =
+      this.#demo;
+    return {
+      programs: postgres.words,
+      root,
+      password,
+      nodes,
+      silentMs,
+      page: { url: pageUrl, isOpen: this.#isPageOpen },
+      acknowledged: writer.acknowledged,
+      view: this.#view,
+      lost: this.#lost,
+      events: this.#events,
+      note: this.#note,
+    };
   }
-  // The input has ended, so wait for a signal.
-  await new Promise<void>((resolve) =>
-    live.ending.signal.addEventListener("abort", () => resolve())
-  );
-}
 
-/**
- * Runs the interactive demo until the user quits or interrupts it.
- *
- * @param demo The demo.
- * @param io The process's I/O.
- * @param signal Ctrl-C.
- * @returns The exit code.
- */
-export async function runInteractiveDemo(
-  demo: RunningDemo,
-  io: Io,
-  signal: AbortSignal,
-): Promise<number> {
-  const ending = new AbortController();
-  const end = (): void => ending.abort();
-  signal.addEventListener("abort", end);
-  if (signal.aborted) end();
-  const live: LiveState = {
-    demo,
-    io,
-    ending,
-    events: [],
-    isMeasuring: false,
-    former: null,
-    view: await fetchDemoStatus(demo.cluster.nodes),
-    lost: null,
-    note: "",
-    isPageOpen: false,
-    acting: null,
-  };
-  try {
-    if (io.outIsTerminal) await io.out(`${SHOW.hideCursor}\x1b[2J`);
-    else {
-      const lines = renderDemoScreen(screenOf(live), createPaint(io.color));
-      await io.out(`${lines.join("\n")}\n`);
-    }
-    await Promise.race([
-      Promise.all(
-        [refreshScreen, check, servePage, openPage].map((run) => run(live)),
-      ),
-      handleInput(live),
-    ]);
-    return signal.aborted ? EXIT.interrupted : EXIT.ok;
-  } finally {
-    ending.abort();
-    await live.acting;
-    signal.removeEventListener("abort", end);
-    if (io.outIsTerminal) await io.out(`${SHOW.showCursor}\n`);
+  #render(): string[] {
+    return renderDemoScreen(this.#screen(), createPaint(this.#io.color));
   }
-}
 
-/** The result of an action: done, or refused with a reason. */
-type DemoActionResult =
-  | { readonly kind: "done"; readonly what: string }
-  | { readonly kind: "refused"; readonly why: string };
-
-function named(nodes: readonly DemoNodeProcess[]): string {
-  const ids = nodes.map(({ id }) => String(id));
-  return ids.length === 1
-    ? `node ${ids[0]} was`
-    : `nodes ${ids.join(", ")} were`;
-}
-
-async function switchOver(
-  nodes: readonly DemoNodeProcess[],
-): Promise<DemoActionResult> {
-  const node = nodes.find((one) => one.condition() === "running");
-  if (node === undefined) {
-    return { kind: "refused", why: "No node runs: bring one back" };
+  /** Updates the last event's write gap. Returns the event when its measurement ends. */
+  #measure(): ScreenEvent | null {
+    const event = this.#measured;
+    const primary = this.#view?.primary;
+    if (event) event.gapMs = this.#demo.gapMs;
+    if (!event || !primary || this.#demo.sinceMark < ROWS_AFTER) return null;
+    const { id, epoch } = primary;
+    event.outcome = `node ${id} is the primary${
+      epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`
+    }`;
+    this.#measured = null;
+    return event;
   }
-  const response = await node.ask("/v1/switchover", {
-    method: "POST",
-    headers: { "content-type": "application/json" },
-    body: "{}",
-    signal: AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS),
-  });
-  const answer: unknown = await response.json();
-  if (response.ok) return { kind: "done", what: "the primary was changed" };
-  const why = readProblem(response.status, answer).body.detail ??
-    `status ${response.status}`;
-  return { kind: "refused", why: `There was no switchover: ${why}` };
-}
 
-/**
- * Performs an action that the user requested.
- *
- * @param action The action.
- * @param nodes The nodes.
- * @param view The latest cluster status.
- * @returns The result.
- */
-async function runDemoAction(
-  action: Exclude<DemoAction, "quit">,
-  nodes: readonly DemoNodeProcess[],
-  view: DemoClusterStatus | null,
-): Promise<DemoActionResult> {
-  const primary = nodes.find(({ id }) => id === view?.primary?.id);
-  const refused = (why: string): DemoActionResult => ({ kind: "refused", why });
-  switch (action) {
-    case "switchover":
-      return await switchOver(nodes);
-    case "kill":
-      if (primary?.condition() !== "running") {
-        return refused(
-          "There is no primary to kill: wait, or bring nodes back",
+  async #refresh(): Promise<void> {
+    this.#view = await this.#demo.view();
+    const over = this.#measure();
+    if (this.#io.outIsTerminal) {
+      // In place, so that nothing flickers.
+      const lines = fitToTerminal(this.#render(), Deno.consoleSize());
+      await this.#io.out(`\x1b[H${lines.join("\x1b[K\r\n")}\x1b[K\r\n\x1b[J`);
+    } else if (over) await this.#io.out(`${eventLine(over)}\n`);
+  }
+
+  /** Verifies that the primary has every row that was acknowledged before the session began. */
+  async #verify(): Promise<void> {
+    const { last, doubtful, acknowledged } = this.#demo.writer;
+    using session = await this.#demo.connectToPrimary(CONNECT_TIMEOUT_MS);
+    this.#lost =
+      (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
+  }
+
+  /** Carries out what the page's buttons ask for, and tells the page what the client sees. */
+  #servePage(): Promise<void> {
+    const { nodes } = this.#demo;
+    let doneRevision = 0;
+    return this.#repeat(PAGE_POLL_MS, async (polls) => {
+      if (polls % POLLS_PER_REPORT === 0) {
+        await askRunningNode(
+          nodes,
+          STATUS_PATH,
+          jsonRequest("PUT", { value: clientReport(this.#screen()) }),
         );
       }
-      await primary.kill();
-      return { kind: "done", what: `${named([primary])} killed` };
-    case "freeze":
-      if (primary?.condition() !== "running") {
-        return refused("There is no primary to freeze: wait, or thaw");
-      }
-      primary.freeze();
-      return { kind: "done", what: `${named([primary])} frozen` };
-    case "thaw": {
-      const frozen = nodes.filter((node) => node.condition() === "frozen");
-      if (frozen.length === 0) return refused("No node is frozen");
-      for (const node of frozen) node.thaw();
-      return { kind: "done", what: `${named(frozen)} thawed` };
-    }
-    case "back": {
-      const gone = nodes.filter((node) =>
-        ["killed", "ended"].includes(node.condition())
+      const { success, output } = v.safeParse(
+        KV_GET_RESPONSE,
+        await askRunningNode(nodes, REQUEST_PATH),
       );
-      if (gone.length === 0) return refused("No node was killed");
-      for (const node of gone) node.start();
-      return { kind: "done", what: `${named(gone)} brought back` };
-    }
-  }
-}
-
-/** The action of a key, or of a line. */
-function actionOf(text: string): DemoAction | null {
-  const given = text.trim().toLowerCase();
-  return DEMO_ACTIONS.find(({ key, word }) => key === given || word === given)
-    ?.word ?? null;
-}
-
-async function* readKeys(): AsyncGenerator<string> {
-  const buffer = new Uint8Array(64);
-  for (
-    let count = await Deno.stdin.read(buffer);
-    count !== null;
-    count = await Deno.stdin.read(buffer)
-  ) yield* new TextDecoder().decode(buffer.subarray(0, count));
-}
-
-/** Control keys still send signals. */
-async function* readTerminal(): AsyncGenerator<DemoAction> {
-  Deno.stdin.setRaw(true, { cbreak: true });
-  try {
-    for await (const key of readKeys()) {
-      const action = actionOf(key);
-      if (action !== null) yield action;
-    }
-  } finally {
-    Deno.stdin.setRaw(false);
-  }
-}
-
-async function* readLines({ readLine, err }: Io): AsyncGenerator<DemoAction> {
-  for (let text = await readLine(); text !== null; text = await readLine()) {
-    for (const line of text.split("\n").filter((each) => each.trim() !== "")) {
-      const action = actionOf(line);
-      if (action !== null) yield action;
-      else {
-        const words = DEMO_ACTIONS.map(({ word }) => word).join(", ");
-        await err(`pgraft: commands are ${words}\n`);
+      if (
+        !success || output.mod_revision <= doneRevision || this.#acting ||
+        this.#signal.aborted
+      ) return;
+      doneRevision = output.mod_revision;
+      const { value } = output;
+      if (value === "kill" || value === "freeze") this.#perform(value);
+      else if (value === "mend") {
+        this.#perform(
+          nodes.some(({ condition }) => condition === "frozen")
+            ? "thaw"
+            : "back",
+        );
       }
+    });
+  }
+
+  async #handleInput(): Promise<void> {
+    for await (const action of readActions(this.#io, this.#signal)) {
+      if (action === "quit") return;
+      // Ignore keys during an action: the user pressed them with an outdated screen.
+      if (this.#acting) continue;
+      this.#perform(action);
+      if (!this.#io.inIsTerminal) await this.#acting;
+    }
+    // The input has ended, so wait for a signal.
+    await untilInterrupted(this.#signal).catch(() => {});
+  }
+
+  #perform(action: Exclude<DemoAction, "quit">): void {
+    this.#note = "";
+    this.#measure();
+    this.#measured = null;
+    const primary = this.#view?.primary;
+    this.#formerEpoch = primary?.epoch;
+    this.#demo.mark();
+    this.#acting = act(action, this.#demo.nodes, primary?.id).then((what) => {
+      this.#measured = { what, gapMs: 0, outcome: "" };
+      this.#events.push(this.#measured);
+    }, async (error) => {
+      this.#note = escapeLine(messageOf(error));
+      if (!this.#io.outIsTerminal) {
+        await this.#io.out(`${this.#note}\n`).catch(() => {});
+      }
+    }).finally(() => this.#acting = null);
+  }
+}
+
+function jsonRequest(method: string, body: object): RequestInit {
+  return {
+    method,
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify(body),
+  };
+}
+
+/** Null if no node answers, as in a failover. The caller asks again soon. */
+async function askRunningNode(
+  nodes: readonly LocalNode[],
+  path: string,
+  init?: RequestInit,
+): Promise<unknown> {
+  return await nodes.find(({ condition }) => condition === "running")
+    ?.ask(path, { ...init, signal: AbortSignal.timeout(TIMEOUT_MS) }).then((
+      one,
+    ) => one.json()).catch(() => null);
+}
+
+/** Performs an action and says what was done, or throws why it was not. */
+async function act(
+  action: Exclude<DemoAction, "quit">,
+  nodes: readonly LocalNode[],
+  primaryId?: number,
+): Promise<string> {
+  const being = (...conditions: NodeCondition[]): LocalNode[] =>
+    nodes.filter(({ condition }) => conditions.includes(condition));
+  const primary = being("running").filter(({ id }) => id === primaryId);
+  const onEach = async (
+    some: LocalNode[],
+    method: "kill" | "freeze" | "thaw" | "start",
+    done: string,
+    refusal: string,
+  ): Promise<string> => {
+    if (some.length === 0) throw new Error(refusal);
+    for (const node of some) await node[method]();
+    const ids = some.map(({ id }) => id).join(", ");
+    return some.length === 1
+      ? `node ${ids} was ${done}`
+      : `nodes ${ids} were ${done}`;
+  };
+  switch (action) {
+    case "kill":
+      return await onEach(
+        primary,
+        "kill",
+        "killed",
+        "There is no primary to kill: wait, or bring nodes back",
+      );
+    case "freeze":
+      return await onEach(
+        primary,
+        "freeze",
+        "frozen",
+        "There is no primary to freeze: wait, or thaw",
+      );
+    case "thaw":
+      return await onEach(
+        being("frozen"),
+        "thaw",
+        "thawed",
+        "No node is frozen",
+      );
+    case "back":
+      return await onEach(
+        being("killed", "ended"),
+        "start",
+        "brought back",
+        "No node was killed",
+      );
+    case "switchover": {
+      const [node] = being("running");
+      if (!node) throw new Error("No node runs: bring one back");
+      const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
+      const response = await node.ask("/v1/switchover", {
+        ...jsonRequest("POST", {}),
+        signal,
+      });
+      const answer = await response.json();
+      if (response.ok) return "the primary was changed";
+      throw new Error(
+        `There was no switchover: ${
+          readProblem(response.status, answer).detail
+        }`,
+      );
     }
   }
 }
 
-/**
- * Reads the user's actions: single keys from a terminal, otherwise one word per line.
- *
- * @param io The process's I/O.
- * @param signal Restores the terminal mode when aborted.
- * @returns The actions, to the end of the input.
- */
+/** Reads the user's actions: single keys from a terminal, otherwise one word per line. */
 async function* readActions(
-  io: Io,
+  { inIsTerminal, readLine, err }: Io,
   signal: AbortSignal,
 ): AsyncGenerator<DemoAction> {
-  const isTerminal = io.inIsTerminal;
-  // A pending read cannot be cancelled, so restore the terminal mode here.
-  signal.addEventListener("abort", () => {
-    if (isTerminal) Deno.stdin.setRaw(false);
-  });
-  yield* isTerminal ? readTerminal() : readLines(io);
+  if (signal.aborted) return;
+  if (inIsTerminal) {
+    // Control keys still send signals.
+    Deno.stdin.setRaw(true, { cbreak: true });
+    // A pending read cannot be cancelled, so restore the terminal mode here.
+    signal.addEventListener("abort", () => Deno.stdin.setRaw(false));
+  }
+  for (let text = await readLine(); text !== null; text = await readLine()) {
+    for (
+      const given of text.toLowerCase().split(inIsTerminal ? "" : "\n").map((
+        one,
+      ) => one.trim())
+    ) {
+      const action = DEMO_ACTIONS.find(({ key, word }) =>
+        key === given || word === given
+      );
+      if (action) yield action.word;
+      else if (given && !inIsTerminal) {
+        await err(
+          `pgraft: commands are ${
+            DEMO_ACTIONS.map(({ word }) => word).join(", ")
+          }\n`,
+        );
+      }
+    }
+  }
 }
 
 /** The program that opens an address; null if there is no desktop, or the browser would run as root. */
@@ -451,11 +380,6 @@ async function isOwnUser(from: number, to: number): Promise<boolean> {
 /**
  * Opens the page in the user's browser. Every user of the machine can read a command line, so the browser gets an
  * address without the token, which leads on to the page once, and only for this user.
- *
- * @param url The page, with its token.
- * @param io The process's I/O.
- * @param signal Ends the wait.
- * @returns Whether a browser came.
  */
 async function openInBrowser(
   url: string,
@@ -494,53 +418,4 @@ async function openInBrowser(
       timeoutMs: CLOSE_TIMEOUT_MS,
     });
   }
-}
-
-/** What a button of the page asks for. */
-interface PageRequest {
-  /** Tells a new request from one that was carried out. */
-  readonly revision: number;
-  readonly action: Exclude<DemoAction, "quit">;
-}
-
-/** Null if no node answers, as in a failover. The caller asks again soon. */
-async function askRunningNode(
-  nodes: readonly DemoNodeProcess[],
-  path: string,
-  init: RequestInit = {},
-): Promise<unknown> {
-  const node = nodes.find((one) => one.condition() === "running");
-  const signal = AbortSignal.timeout(TIMEOUT_MS);
-  return await node?.ask(path, { ...init, signal }).then((one) => one.json())
-    .catch(() => null) ?? null;
-}
-
-/** Reads the page's last request; null if there is none. */
-async function readPageRequest(
-  nodes: readonly DemoNodeProcess[],
-): Promise<PageRequest | null> {
-  const key = v.safeParse(
-    KV_GET_RESPONSE,
-    await askRunningNode(nodes, REQUEST_PATH),
-  );
-  if (!key.success) return null;
-  const { value, mod_revision: revision } = key.output;
-  if (value === "kill" || value === "freeze") {
-    return { revision, action: value };
-  }
-  if (value !== "mend") return null;
-  const isFrozen = nodes.some((one) => one.condition() === "frozen");
-  return { revision, action: isFrozen ? "thaw" : "back" };
-}
-
-/** Gives the page the line that says what the demo's client has seen. */
-async function publishDemoStatus(
-  nodes: readonly DemoNodeProcess[],
-  text: string,
-): Promise<void> {
-  await askRunningNode(nodes, STATUS_PATH, {
-    method: "PUT",
-    headers: { "content-type": "application/json" },
-    body: JSON.stringify({ value: text }),
-  });
 }

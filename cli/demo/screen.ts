@@ -1,18 +1,15 @@
 import { stripVTControlCharacters } from "node:util";
 import { formatRoundedBytes } from "../../base/mod.ts";
-import { type TableCell, tableLines } from "../ctl/output.ts";
-import { createPaint, type TextStyle } from "../io.ts";
-import type {
-  DemoClusterStatus,
-  DemoNodeCondition,
-  DemoNodePorts,
-} from "./cluster.ts";
+import type { ClusterJson } from "../../server/ha/schemas.ts";
+import { formatCell, type TableCell, tableLines } from "../ctl/output.ts";
+import { createPaint, type Paint, type TextStyle } from "../io.ts";
+import type { NodeCondition, NodePorts } from "../lab/cluster.ts";
 
 /** A node as it is shown. */
 interface ScreenNode {
   readonly id: number;
-  readonly condition: DemoNodeCondition;
-  readonly ports: Pick<DemoNodePorts, "postgres">;
+  readonly condition: NodeCondition;
+  readonly ports: Pick<NodePorts, "postgres">;
 }
 
 /** An action on the cluster, and the write gap that it caused. */
@@ -20,9 +17,9 @@ export interface ScreenEvent {
   /** Such as `node 1 was killed`. */
   readonly what: string;
   /** The longest time without an acknowledged row since then. */
-  readonly gapMs: number;
+  gapMs: number;
   /** The outcome; empty until it is known. */
-  readonly outcome: string;
+  outcome: string;
 }
 
 /** The data on the demo's screen. */
@@ -32,7 +29,7 @@ export interface DemoScreen {
   readonly password: string;
   readonly page: { readonly url: string; readonly isOpen: boolean };
   readonly nodes: readonly ScreenNode[];
-  readonly view: DemoClusterStatus | null;
+  readonly view: ClusterJson | null;
   readonly acknowledged: number;
   readonly silentMs: number;
   /** The number of acknowledged rows missing at the last check; null before the first check. */
@@ -58,7 +55,7 @@ export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
 /** A shorter pause between two rows is not shown as an outage. */
 const SILENT_FROM_MS = 300;
 const MAX_EVENTS = 5;
-const CONDITION_STYLES: Readonly<Record<DemoNodeCondition, TextStyle>> = {
+const CONDITION_STYLES: Readonly<Record<NodeCondition, TextStyle>> = {
   running: "green",
   frozen: "yellow",
   killed: "red",
@@ -70,13 +67,7 @@ export function formatSeconds(ms: number): string {
   return `${(ms / 1000).toFixed(2)} s`;
 }
 
-/**
- * Builds a multi-host connection string that selects the primary.
- *
- * @param nodes The nodes.
- * @param password The demo's password.
- * @returns A URI for libpq.
- */
+/** Builds a multi-host connection string that selects the primary. */
 function connectionString(
   nodes: readonly Pick<ScreenNode, "ports">[],
   password: string,
@@ -89,31 +80,26 @@ function connectionString(
 
 function nodeRow(
   { id, condition, ports }: ScreenNode,
-  view: DemoClusterStatus | null,
+  view: ClusterJson | null,
 ): TableCell[] {
   const member = view?.members.find((one) => one.id === id);
-  const isUp = condition === "running" && member !== undefined;
-  const isStandby = member?.role === "standby";
-  const lag = member?.lagBytes ?? null;
+  const { role, state, raft, timeline, lag_bytes: lag } =
+    condition === "running" && member || {};
   return [
     String(id),
     { text: condition, style: CONDITION_STYLES[condition] },
-    isUp && member.role === "primary"
-      ? { text: member.role, style: "bold" }
-      : isUp
-      ? member.role
+    role === "primary" ? { text: role, style: "bold" } : formatCell(role),
+    ...[state, raft, timeline || null].map(formatCell),
+    role === "standby" && typeof lag === "number"
+      ? formatRoundedBytes(lag)
       : "-",
-    isUp ? member.state : "-",
-    isUp ? member.raft : "-",
-    isUp && member.timeline ? String(member.timeline) : "-",
-    isUp && isStandby && lag !== null ? formatRoundedBytes(lag) : "-",
     `127.0.0.1:${ports.postgres}`,
   ];
 }
 
 function writeLine(
   { acknowledged, lost, silentMs }: DemoScreen,
-  paint: ReturnType<typeof createPaint>,
+  paint: Paint,
 ): string {
   const checked = lost === null
     ? "not checked yet"
@@ -129,7 +115,7 @@ function writeLine(
 /** Warns when no majority of nodes is running. */
 function quorumLines(
   nodes: readonly ScreenNode[],
-  paint: ReturnType<typeof createPaint>,
+  paint: Paint,
 ): string[] {
   const up = nodes.filter(({ condition }) => condition === "running").length;
   if (up > nodes.length / 2) return [];
@@ -153,16 +139,10 @@ export function clientReport(screen: DemoScreen): string {
   return `${writeLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
 }
 
-/**
- * Renders the demo's screen.
- *
- * @param screen The data to show.
- * @param paint Applies styles.
- * @returns The lines.
- */
+/** Renders the demo's screen. */
 export function renderDemoScreen(
   screen: DemoScreen,
-  paint: ReturnType<typeof createPaint>,
+  paint: Paint,
 ): string[] {
   const { programs, root, nodes, view, events, note, password, page } = screen;
   const header = [
@@ -202,13 +182,7 @@ export function renderDemoScreen(
   ];
 }
 
-/**
- * Truncates the output to the terminal's height, because a screen that scrolls cannot be redrawn in place.
- *
- * @param lines The lines. A line wider than the terminal takes several rows.
- * @param size The terminal.
- * @returns The leading lines that fit.
- */
+/** Truncates the output to the terminal's height, because a screen that scrolls cannot be redrawn in place. */
 export function fitToTerminal(
   lines: readonly string[],
   size: { readonly columns: number; readonly rows: number },

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
+import * as v from "valibot";
 import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { createPaint } from "../io.ts";
-import { parseDemoStatus } from "./cluster.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
 
 const BODY = {
@@ -47,7 +47,7 @@ const PICTURE: DemoScreen = {
     condition: id === 1 ? "killed" : "running",
     ports: { postgres: 5430 + id },
   })),
-  view: parseDemoStatus(sampleOf(CLUSTER_RESPONSE, BODY)),
+  view: v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,
   silentMs: 12,
   lost: 0,

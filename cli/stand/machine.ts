@@ -1,33 +1,24 @@
 import { statfs } from "node:fs/promises";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import * as v from "valibot";
 import {
   listNames,
   messageOf,
   pause,
   present,
-  readCommandLine,
   removeIfThere,
-  sendSignal,
   syncPath,
   systemClock,
 } from "../../base/mod.ts";
-import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
-import {
-  createDemoNode,
-  type DemoNodeProcess,
-  type DemoPostgres,
-  demoProcessesIn,
-  signalAll,
-} from "../demo/cluster.ts";
-import { killDemoProcesses, removeDemoDirectory } from "../demo/session.ts";
-import type { StandNetwork } from "./network.ts";
+import type { ClusterJson } from "../../server/ha/schemas.ts";
+import { quoteShell } from "../io.ts";
+import type { LocalNode } from "../lab/cluster.ts";
+import { LabSession, type Rows } from "../lab/ledger.ts";
+import { killProcesses, removeLabDirectory } from "../lab/processes.ts";
 import {
   openDeviceFile,
   runSystemProgram,
   STAND_PORTS,
-  type StandLayout,
   StandRefusal,
 } from "./system.ts";
 
@@ -58,235 +49,163 @@ export const MACHINE_PARTS = [
   "startup",
 ] as const;
 
+export type MachinePart = typeof MACHINE_PARTS[number];
+type DiskState = typeof DISK_STATES[number];
+
 /** A node with its own network, disk and clock. */
-export interface StandMachine {
-  readonly id: number;
-  readonly host: string;
-  readonly directory: string;
-  readonly node: DemoNodeProcess;
-  readonly disk: StandDisk;
-  readonly clock: StandClock;
+export class StandMachine implements AsyncDisposable {
   /** The parts that are frozen alone. */
-  readonly frozen: Set<string>;
-  /** The program that its next start runs. */
-  program: readonly string[];
-}
+  readonly frozen = new Set<MachinePart>();
+  /** The command prefix that gives a program this machine's network and clock. */
+  readonly #prefix: readonly string[];
 
-/** What all machines of a stand share. */
-interface MachineSite {
-  readonly root: string;
-  readonly layout: StandLayout;
-  readonly network: StandNetwork;
-  readonly postgres: DemoPostgres;
-  readonly program: readonly string[];
-  /** The shared directory for backups; null for none. */
-  readonly backups: string | null;
-}
-
-function configOf(
-  { root, layout, network, backups, postgres: { account } }: MachineSite,
-  { id, host, directory, clock }: StandMachine,
-): string {
-  const members = layout.raftPorts.map((port, at) =>
-    `${at + 1}@${network.hostOf(at + 1)}:${port}`
-  );
-  return `[node]
-id = ${id}
-data_dir = ${directory}
-[cluster]
-name = stand
-members = ${members.join(", ")}
-secret_file = ${join(root, "secret")}
-[raft]
-listen = ${host}:${layout.raftPorts[id - 1]}
-[api]
-listen = ${host}:${STAND_PORTS.api}
-[log]
-level = ${layout.logLevel}
-[postgresql]
-bin_dir = ${clock.binDir}
-data_dir = ${join(directory, "pg")}
-listen = ${host}:${STAND_PORTS.postgres}
-${account ? `os_user = ${account.name}` : ""}
-on_stop = stop
-public_socket = false
-[postgresql.parameters]
-shared_buffers = 32MB
-max_wal_size = 128MB
-# A killed server leaves nothing outside its directory.
-dynamic_shared_memory_type = sysv
-[postgresql.hba]
-# Only the stand's own processes are in this network.
-stand = host all postgres ${layout.network}.0/24 trust
-[router]
-read_write = ${host}:${STAND_PORTS.readWrite}
-read_only = ${host}:${STAND_PORTS.readOnly}
-${
-    backups === null
-      ? ""
-      : `[backup]\ntarget = ${backups}\ntest_interval = 0\nkeep_for = 10min`
+  constructor(
+    readonly node: LocalNode,
+    readonly disk: StandDisk,
+    readonly clock: StandClock,
+    enter: readonly string[],
+  ) {
+    this.#prefix = [
+      ...enter,
+      ...Deno.uid() === 0 ? [] : WITHOUT_CAPABILITIES,
+      ...clock.prefix,
+    ];
   }
-`;
-}
 
-/** Creates a machine without starting its node. */
-export async function createStandMachine(
-  site: MachineSite,
-  id: number,
-): Promise<StandMachine> {
-  const { root, network, postgres, program } = site;
-  const disk = await createStandDisk(root, id);
-  const clock = await createStandClock(root, id, postgres.binDir);
-  const directory = join(disk.path, "node");
-  const config = join(root, `node${id}.conf`);
-  const command = (): string[] => [
-    ...network.enter(id),
-    ...Deno.uid() === 0 ? [] : WITHOUT_CAPABILITIES,
-    ...clock.prefix,
-    ...machine.program,
-  ];
-  const node = createDemoNode({
-    id,
-    ports: STAND_PORTS,
-    root,
-    config,
-    directory,
-    command,
-  });
-  const machine: StandMachine = {
-    id,
-    host: network.hostOf(id),
-    directory,
-    node,
-    disk,
-    clock,
-    frozen: new Set(),
-    program,
-  };
-  await Deno.writeTextFile(config, configOf(site, machine));
-  return machine;
-}
-
-/** Signals one part of a node. */
-export function signalMachinePart(
-  { node, directory }: StandMachine,
-  part: typeof MACHINE_PARTS[number],
-  signal: Deno.Signal,
-): void {
-  const agent = node.pid();
-  if (part === "agent") {
-    return agent === null ? undefined : sendSignal(agent, signal);
+  get id(): number {
+    return this.node.id;
   }
-  signalAll(
-    () =>
-      demoProcessesIn(directory).filter((pid) =>
-        part === "postgres" || readCommandLine(pid)[0]?.includes(part)
-      ),
-    signal,
-  );
-}
 
-/** Whether the stand lets a machine work, however slowly. */
-export function isMachineWhole({ node, disk, frozen }: StandMachine): boolean {
-  return node.condition() === "running" && frozen.size === 0 &&
-    (disk.state() === "ok" || disk.state() === "slow");
-}
+  /** Whether the stand lets it work, however slowly. */
+  get isWhole(): boolean {
+    return this.node.condition === "running" && this.frozen.size === 0 &&
+      ["ok", "slow"].includes(this.disk.state);
+  }
 
-/** The cluster as a node sees it; null if it does not say. */
-export async function fetchMachineView(
-  { node, frozen }: StandMachine,
-): Promise<ClusterJson | null> {
-  if (node.condition() !== "running" || frozen.has("agent")) return null;
-  try {
-    const response = await node.ask("/v1/cluster", {
-      signal: AbortSignal.timeout(VIEW_TIMEOUT_MS),
-    });
-    return v.parse(CLUSTER_RESPONSE, await response.json());
-  } catch {
-    return null;
+  /** Sets the program that its next start runs. */
+  install(program: readonly string[]): void {
+    this.node.command = [...this.#prefix, ...program];
+  }
+
+  /** The cluster as its node sees it; null if that does not say. */
+  async view(): Promise<ClusterJson | null> {
+    return this.frozen.has("agent")
+      ? null
+      : await this.node.view(VIEW_TIMEOUT_MS);
+  }
+
+  connect(port = STAND_PORTS.postgres): LabSession {
+    return new LabSession({ host: this.node.host, port });
+  }
+
+  async query(text: string, timeoutMs: number): Promise<Rows> {
+    using session = this.connect();
+    return await session.run(text, timeoutMs);
+  }
+
+  start(): void {
+    if (!this.node.pid) this.node.start();
+  }
+
+  signalPart(part: MachinePart, signal: "SIGKILL" | "SIGSTOP"): void {
+    if (part === "agent") this.node.signalAgent(signal);
+    else this.node.signalPostgres(signal, part === "postgres" ? "" : part);
+    if (signal === "SIGSTOP") this.frozen.add(part);
+    else this.frozen.delete(part);
+  }
+
+  thaw(): void {
+    this.node.thaw();
+    this.frozen.clear();
+  }
+
+  async kill(): Promise<void> {
+    await this.node.kill();
+    await killProcesses(this.node.directory);
+    this.frozen.clear();
+  }
+
+  /** A machine needs a reboot after its disk has failed. */
+  async setDisk(state: DiskState): Promise<void> {
+    const hasFailed = this.disk.state === "fail";
+    if (hasFailed) await this.kill();
+    await this.disk.set(state);
+    if (hasFailed) this.start();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.disk.state !== "fail") await this.disk.set("ok");
+    await this.node.kill();
   }
 }
 
-const LIBRARIES = [
+const FAKETIME_LIBRARY = [
   `/usr/lib/${Deno.build.arch}-linux-gnu`,
   "/usr/lib64",
   "/usr/lib",
-].map((folder) => `${folder}/faketime/libfaketimeMT.so.1`);
+]
+  .map((folder) => `${folder}/faketime/libfaketimeMT.so.1`).find((path) =>
+    existsSync(path)
+  );
 
-/** The wall clock of a node and its PostgreSQL. As in a real jump, monotonic clocks are not affected. */
-export interface StandClock {
+/**
+ * The wall clock of a node and its PostgreSQL. As in a real jump, monotonic clocks are not affected. Without
+ * libfaketime it is the machine's, and refuses to be set.
+ */
+export class StandClock {
+  offsetSeconds = 0;
   /** The command prefix that gives a program this clock. */
   readonly prefix: readonly string[];
-  /** PostgreSQL's programs, whose server has this clock. */
-  readonly binDir: string;
-  offsetSeconds(): number;
-  /** Takes effect within a second. */
-  set(offsetSeconds: number): Promise<void>;
-}
+  readonly #file: string;
 
-/** Creates a clock by libfaketime. Without that library, it is the machine's and refuses to be set. */
-async function createStandClock(
-  root: string,
-  id: number,
-  programs: string,
-): Promise<StandClock> {
-  const library = LIBRARIES.find((path) => existsSync(path));
-  const file = join(root, `clock${id}`);
-  let offset = 0;
-  const set = async (seconds: number): Promise<void> => {
-    if (!library && seconds !== 0) {
+  constructor(file: string) {
+    this.#file = file;
+    this.prefix = !FAKETIME_LIBRARY ? [] : [
+      "env",
+      `LD_PRELOAD=${FAKETIME_LIBRARY}`,
+      `FAKETIME_TIMESTAMP_FILE=${file}`,
+      "FAKETIME_CACHE_DURATION=1",
+      "FAKETIME_DONT_FAKE_MONOTONIC=1",
+      "FAKETIME_DISABLE_SHM=1",
+      "NO_FAKE_STAT=1",
+    ];
+  }
+
+  /** Takes effect within a second. */
+  async set(seconds: number): Promise<void> {
+    if (!FAKETIME_LIBRARY && seconds !== 0) {
       throw new StandRefusal(
         "A clock fault needs libfaketime: install it, and start the stand again",
       );
     }
     await Deno.writeTextFile(
-      `${file}.new`,
+      `${this.#file}.new`,
       `${seconds < 0 ? "" : "+"}${seconds}\n`,
       { mode: 0o644 },
     );
-    await Deno.rename(`${file}.new`, file);
-    offset = seconds;
-  };
-  const clock = { set, offsetSeconds: () => offset };
-  if (!library) return { ...clock, prefix: [], binDir: programs };
-  await set(0);
-  const prefix = [
-    "env",
-    `LD_PRELOAD=${library}`,
-    `FAKETIME_TIMESTAMP_FILE=${file}`,
-    "FAKETIME_CACHE_DURATION=1",
-    "FAKETIME_DONT_FAKE_MONOTONIC=1",
-    "FAKETIME_DISABLE_SHM=1",
-    "NO_FAKE_STAT=1",
-  ];
-  const binDir = join(root, `bin${id}`);
-  await Deno.mkdir(binDir);
-  for (const name of await listNames(programs)) {
-    if (name !== "postgres") {
-      await Deno.symlink(join(programs, name), join(binDir, name));
-    }
+    await Deno.rename(`${this.#file}.new`, this.#file);
+    this.offsetSeconds = seconds;
   }
-  // A node passes none of its environment on to PostgreSQL.
-  const words = [...prefix, join(programs, "postgres")].map((word) =>
-    `'${word.replaceAll("'", "'\\''")}'`
-  );
-  await Deno.writeTextFile(
-    join(binDir, "postgres"),
-    `#!/bin/sh\nexec ${words.join(" ")} "$@"\n`,
-    { mode: 0o755 },
-  );
-  return { ...clock, prefix, binDir };
-}
 
-/** One of {@linkcode DISK_STATES}. */
-export type DiskState = typeof DISK_STATES[number];
-
-/** The file system of one node. */
-export interface StandDisk {
-  readonly path: string;
-  state(): DiskState;
-  /** A failed disk is mounted anew, so nothing may use it any more. What was not synced is then gone. */
-  set(state: DiskState): Promise<void>;
+  /** Returns a directory of programs whose server has this clock. A node passes no environment on to it. */
+  async wrapPrograms(programs: string, binDir: string): Promise<string> {
+    if (!FAKETIME_LIBRARY) return programs;
+    await this.set(0);
+    await Deno.mkdir(binDir);
+    for (const name of await listNames(programs)) {
+      if (name !== "postgres") {
+        await Deno.symlink(join(programs, name), join(binDir, name));
+      }
+    }
+    const line = [...this.prefix, join(programs, "postgres")].map(quoteShell)
+      .join(" ");
+    await Deno.writeTextFile(
+      join(binDir, "postgres"),
+      `#!/bin/sh\nexec ${line} "$@"\n`,
+      { mode: 0o755 },
+    );
+    return binDir;
+  }
 }
 
 async function mount(path: string): Promise<void> {
@@ -373,7 +292,7 @@ async function breakDisk(
         directory.ioctl(EXT4_IOC_SHUTDOWN, Uint32Array.of(WITHOUT_FLUSH)) < 0
       ) throw new StandRefusal("This kernel can't make ext4 fail");
       return async () => {
-        await killDemoProcesses(path);
+        await killProcesses(path);
         await runSystemProgram("umount", path);
         await mount(path);
       };
@@ -387,33 +306,35 @@ async function isMounted(path: string): Promise<boolean> {
   return mounts.includes(` ${path.replaceAll(" ", "\\040")} ext4 `);
 }
 
-/** Creates a node's disk: ext4 on a loop device, or else a plain directory that refuses faults. */
-async function createStandDisk(
-  root: string,
-  id: number,
-): Promise<StandDisk> {
-  const path = join(root, `disk${id}`);
-  await Deno.mkdir(path);
-  const whyPlain = await makeFileSystem(path);
-  await Deno.chmod(path, 0o755);
-  let fault:
-    | { readonly state: DiskState; readonly mend: () => Promise<void> }
-    | null = null;
-  return {
-    path,
-    state: () => fault?.state ?? "ok",
-    async set(state): Promise<void> {
-      await fault?.mend();
-      fault = null;
-      if (state === "ok") return;
-      if (!await isMounted(path)) {
-        throw new StandRefusal(
-          whyPlain ?? `${path} is no longer mounted: start the stand again`,
-        );
-      }
-      fault = { state, mend: await breakDisk(path, state) };
-    },
-  };
+/** The file system of one node: ext4 on a loop device, or else a plain directory that refuses faults. */
+export class StandDisk {
+  state: DiskState = "ok";
+  #whyPlain: string | null = null;
+  #mend: (() => Promise<void>) | null = null;
+
+  constructor(readonly path: string) {}
+
+  async create(): Promise<void> {
+    await Deno.mkdir(this.path);
+    this.#whyPlain = await makeFileSystem(this.path);
+    await Deno.chmod(this.path, 0o755);
+  }
+
+  /** A failed disk is mounted anew, so nothing may use it any more. What was not synced is then gone. */
+  async set(state: DiskState): Promise<void> {
+    await this.#mend?.();
+    this.#mend = null;
+    this.state = "ok";
+    if (state === "ok") return;
+    if (!await isMounted(this.path)) {
+      throw new StandRefusal(
+        this.#whyPlain ??
+          `${this.path} is no longer mounted: start the stand again`,
+      );
+    }
+    this.#mend = await breakDisk(this.path, state);
+    this.state = state;
+  }
 }
 
 /** Removes a stand's processes, mounts and files, also those of one that was killed. */
@@ -429,9 +350,9 @@ export async function removeStandDirectory(root: string): Promise<void> {
   }
   // A process that waits for a frozen disk can't be killed. Most disks are not frozen, and say so.
   for (const path of disks) await setFrozen(path, false).catch(() => {});
-  await killDemoProcesses(root);
+  await killProcesses(root);
   for (const path of disks) await runSystemProgram("umount", "--lazy", path);
-  await removeDemoDirectory(root);
+  await removeLabDirectory(root);
 }
 
 /** Zeroes the sector that follows a position in the WAL of a stopped server. */

@@ -1,4 +1,5 @@
 import { every, invariant, present, systemClock } from "../../base/mod.ts";
+import { compact } from "../io.ts";
 import {
   findSystemProgram,
   hasPrivateNetwork,
@@ -23,7 +24,7 @@ const IFREQ = { bytes: 40, flagsAt: 16 };
 const LAST_BYTE = { source: 15, destination: 19 };
 
 /** One direction between two nodes. Clients are not affected by it. */
-export interface StandLink {
+interface StandLink {
   readonly from: number;
   readonly to: number;
   isCut: boolean;
@@ -33,26 +34,16 @@ export interface StandLink {
   delayMs: number;
 }
 
-/** A namespace for each node, on a bridge in this process's namespace. */
-export interface StandNetwork extends AsyncDisposable {
-  readonly links: readonly Readonly<StandLink>[];
-  hostOf(id: number): string;
-  /** The command prefix that runs a program in a node's namespace. */
-  enter(id: number): string[];
-  /** Changes the matching links. All cuts take effect at the same moment. */
-  change(
-    matches: (from: number, to: number) => boolean,
-    change: Partial<Omit<StandLink, "from" | "to">>,
-  ): Promise<void>;
-  /** Counts the packets that each link has dropped, in the order of `links`. */
-  dropped(): Promise<number[]>;
-}
+/** Chooses links. */
+export type LinkFilter = (from: number, to: number) => boolean;
 
-interface NetworkState extends Pick<StandNetwork, "hostOf" | "enter"> {
-  readonly links: readonly StandLink[];
-  readonly bridge: string;
-  delayLine: Disposable | null;
-}
+/** A link without faults. */
+export const WHOLE_LINK = {
+  isCut: false,
+  isPortBlocked: false,
+  lossPercent: 0,
+  delayMs: 0,
+};
 
 /** Runs commands of `ip`. */
 async function ip(
@@ -89,165 +80,160 @@ function counterOf({ from, to }: StandLink): string {
   return `from${from}to${to}`;
 }
 
-async function writeRules({ links, hostOf }: NetworkState): Promise<void> {
-  const rules = links.filter((link) => link.isCut || link.lossPercent > 0).map((
-    link,
-  ) =>
-    `add rule bridge stand links ip saddr ${hostOf(link.from)} ip daddr ${
-      hostOf(link.to)
-    } ` +
-    `${
-      link.isCut ? "" : `numgen random mod 100 < ${link.lossPercent}`
-    } counter name ${counterOf(link)} drop`
-  );
-  const blocks = links.filter((link) => link.isPortBlocked).flatMap((link) => {
-    const [client, server] = [hostOf(link.from), hostOf(link.to)];
-    return [
-      `ip saddr ${client} ip daddr ${server} tcp dport`,
-      `ip saddr ${server} ip daddr ${client} tcp sport`,
-    ].map((match) =>
-      `add rule bridge stand links ${match} ${STAND_PORTS.postgres} counter name ${
-        counterOf(link)
-      } drop`
-    );
-  });
-  await runSystemProgram(
-    "nft",
-    [
-      "add table bridge stand",
-      "add chain bridge stand links { type filter hook prerouting priority 0; }",
-      ...links.map((link) => `add counter bridge stand ${counterOf(link)}`),
-      "flush chain bridge stand links",
-      ...rules,
-      ...blocks,
-    ].join("; "),
-  );
-}
+/** A namespace for each node, on a bridge in this process's namespace. */
+export class StandNetwork implements AsyncDisposable {
+  readonly links: readonly StandLink[];
+  readonly #prefix: string;
+  readonly #ids: readonly number[];
+  /** The process that holds each node's namespace. */
+  readonly #holders = new Map<number, number>();
+  readonly #stack = new AsyncDisposableStack();
+  #delayLine: Disposable | null = null;
 
-async function countDropped(links: readonly StandLink[]): Promise<number[]> {
-  const text = await runSystemProgram("nft", "list counters");
-  return links.map((link) =>
-    Number(
-      new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1],
-    )
-  );
-}
-
-/** A delayed link is routed through the bridge's own address, and from there through the delay line. */
-async function setDelay(
-  state: NetworkState,
-  link: StandLink,
-  delayMs: number,
-): Promise<void> {
-  const { links, enter, hostOf, bridge } = state;
-  if (delayMs > 0 && state.delayLine === null) {
-    state.delayLine = startDelayLine((source, destination) =>
-      links.find(({ from, to }) =>
-        from === source - HOST_OFFSET && to === destination - HOST_OFFSET
-      )?.delayMs ?? 0
-    );
-    const settings = {
-      "ip_forward": 1,
-      "conf/all/rp_filter": 0,
-      "conf/hub/rp_filter": 0,
-      [`conf/${DELAY_DEVICE}/rp_filter`]: 0,
-    };
-    for (const [name, value] of Object.entries(settings)) {
-      await Deno.writeTextFile(`/proc/sys/net/ipv4/${name}`, String(value));
-    }
-    await ip(
-      [],
-      `link set dev ${DELAY_DEVICE} up`,
-      `route add default dev ${DELAY_DEVICE} table 7`,
-      "rule add iif hub table 7",
+  /** @param prefix The first three bytes of all addresses. */
+  constructor(ids: readonly number[], prefix: string) {
+    this.#ids = ids;
+    this.#prefix = prefix;
+    this.links = ids.flatMap((from) =>
+      ids.filter((to) => to !== from).map((to) => ({ from, to, ...WHOLE_LINK }))
     );
   }
-  if ((delayMs > 0) !== (link.delayMs > 0)) {
-    await ip(
-      enter(link.from),
-      `route ${delayMs > 0 ? "add" : "del"} ${hostOf(link.to)} via ${bridge}`,
-    );
-  }
-  link.delayMs = delayMs;
-  if (state.delayLine === null || links.some((one) => one.delayMs > 0)) return;
-  state.delayLine[Symbol.dispose]();
-  state.delayLine = null;
-  await ip([], "rule del iif hub table 7");
-}
 
-/**
- * Creates the network.
- *
- * @param ids The nodes.
- * @param prefix The first three bytes of all addresses.
- */
-export async function startStandNetwork(
-  ids: readonly number[],
-  prefix: string,
-): Promise<StandNetwork> {
-  invariant(hasPrivateNetwork(), "the stand has its own network namespace");
-  await using stack = new AsyncDisposableStack();
-  const holders = new Map<number, number>();
-  const state: NetworkState = {
-    links: ids.flatMap((from) =>
-      ids.filter((to) => to !== from).map((to) => ({
-        from,
-        to,
-        isCut: false,
-        isPortBlocked: false,
-        lossPercent: 0,
-        delayMs: 0,
-      }))
-    ),
-    hostOf: (id) => `${prefix}.${id + HOST_OFFSET}`,
-    enter: (
-      id,
-    ) => [
-      "nsenter",
-      `--net=/proc/${present(holders.get(id), "the node")}/ns/net`,
-    ],
-    bridge: `${prefix}.1`,
-    delayLine: null,
-  };
-  const { links, hostOf, enter } = state;
-  stack.defer(() => state.delayLine?.[Symbol.dispose]());
-  await ip(
-    [],
-    "link set lo up",
-    "link add hub type bridge",
-    `addr add ${state.bridge}/24 dev hub`,
-    "link set hub up",
-  );
-  for (const id of ids) {
-    holders.set(id, await holdNamespace(stack));
+  async start(): Promise<void> {
+    invariant(hasPrivateNetwork(), "the stand has its own network namespace");
     await ip(
       [],
-      `link add port${id} type veth peer name eth0 netns ${holders.get(id)}`,
-      `link set port${id} master hub up`,
-    );
-    await ip(
-      enter(id),
       "link set lo up",
-      `addr add ${hostOf(id)}/24 dev eth0`,
-      "link set eth0 up",
+      "link add hub type bridge",
+      `addr add ${this.#prefix}.1/24 dev hub`,
+      "link set hub up",
+    );
+    for (const id of this.#ids) {
+      const pid = await holdNamespace(this.#stack);
+      this.#holders.set(id, pid);
+      await ip(
+        [],
+        `link add port${id} type veth peer name eth0 netns ${pid}`,
+        `link set port${id} master hub up`,
+      );
+      await ip(
+        this.enter(id),
+        "link set lo up",
+        `addr add ${this.hostOf(id)}/24 dev eth0`,
+        "link set eth0 up",
+      );
+    }
+    await this.#writeRules();
+  }
+
+  hostOf(id: number): string {
+    return `${this.#prefix}.${id + HOST_OFFSET}`;
+  }
+
+  /** The command prefix that runs a program in a node's namespace. */
+  enter(id: number): string[] {
+    return [
+      "nsenter",
+      `--net=/proc/${present(this.#holders.get(id), "the node")}/ns/net`,
+    ];
+  }
+
+  link(from: number, to: number): StandLink | undefined {
+    return this.links.find((one) => one.from === from && one.to === to);
+  }
+
+  /** Changes the matching links. All cuts take effect at the same moment. */
+  async change(
+    matches: LinkFilter,
+    { delayMs, ...rest }: Partial<typeof WHOLE_LINK>,
+  ): Promise<void> {
+    for (const link of this.links.filter(({ from, to }) => matches(from, to))) {
+      if (delayMs !== undefined) await this.#setDelay(link, delayMs);
+      Object.assign(link, rest);
+    }
+    await this.#writeRules();
+  }
+
+  /** Counts the packets that each link has dropped, in the order of `links`. */
+  async dropped(): Promise<number[]> {
+    const text = await runSystemProgram("nft", "list counters");
+    return this.links.map((link) =>
+      Number(
+        new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1],
+      )
     );
   }
-  await writeRules(state);
-  const ending = stack.move();
-  return {
-    links,
-    hostOf,
-    enter,
-    async change(matches, { delayMs, ...rest }): Promise<void> {
-      for (const link of links.filter(({ from, to }) => matches(from, to))) {
-        if (delayMs !== undefined) await setDelay(state, link, delayMs);
-        Object.assign(link, rest);
+
+  async #writeRules(): Promise<void> {
+    const rules = this.links.flatMap((link) => {
+      const [from, to] = [this.hostOf(link.from), this.hostOf(link.to)];
+      const forth = `ip saddr ${from} ip daddr ${to}`;
+      return compact([
+        link.isCut && forth,
+        link.lossPercent > 0 &&
+        `${forth} numgen random mod 100 < ${link.lossPercent}`,
+        link.isPortBlocked && `${forth} tcp dport ${STAND_PORTS.postgres}`,
+        link.isPortBlocked &&
+        `ip saddr ${to} ip daddr ${from} tcp sport ${STAND_PORTS.postgres}`,
+      ]).map((match) =>
+        `add rule bridge stand links ${match} counter name ${
+          counterOf(link)
+        } drop`
+      );
+    });
+    await runSystemProgram(
+      "nft",
+      [
+        "add table bridge stand",
+        "add chain bridge stand links { type filter hook prerouting priority 0; }",
+        ...this.links.map((link) =>
+          `add counter bridge stand ${counterOf(link)}`
+        ),
+        "flush chain bridge stand links",
+        ...rules,
+      ].join("; "),
+    );
+  }
+
+  /** A delayed link is routed through the bridge's own address, and from there through the delay line. */
+  async #setDelay(link: StandLink, delayMs: number): Promise<void> {
+    if (delayMs > 0 && !this.#delayLine) {
+      this.#delayLine = startDelayLine((source, destination) =>
+        this.link(source - HOST_OFFSET, destination - HOST_OFFSET)?.delayMs ?? 0
+      );
+      await Deno.writeTextFile("/proc/sys/net/ipv4/ip_forward", "1");
+      for (const device of ["all", "hub", DELAY_DEVICE]) {
+        await Deno.writeTextFile(
+          `/proc/sys/net/ipv4/conf/${device}/rp_filter`,
+          "0",
+        );
       }
-      await writeRules(state);
-    },
-    dropped: () => countDropped(links),
-    [Symbol.asyncDispose]: () => ending.disposeAsync(),
-  };
+      await ip(
+        [],
+        `link set dev ${DELAY_DEVICE} up`,
+        `route add default dev ${DELAY_DEVICE} table 7`,
+        "rule add iif hub table 7",
+      );
+    }
+    if ((delayMs > 0) !== (link.delayMs > 0)) {
+      await ip(
+        this.enter(link.from),
+        `route ${delayMs > 0 ? "add" : "del"} ${
+          this.hostOf(link.to)
+        } via ${this.#prefix}.1`,
+      );
+    }
+    link.delayMs = delayMs;
+    if (!this.#delayLine || this.links.some((one) => one.delayMs > 0)) return;
+    this.#delayLine[Symbol.dispose]();
+    this.#delayLine = null;
+    await ip([], "rule del iif hub table 7");
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#stack.disposeAsync();
+    this.#delayLine?.[Symbol.dispose]();
+  }
 }
 
 /**

@@ -4,27 +4,28 @@ import {
   pause,
   systemClock,
 } from "../../base/mod.ts";
-import { untilInterrupted } from "../ctl/change.ts";
-import { readNamedFile } from "../ctl/session.ts";
-import { ownCommand } from "../demo/cluster.ts";
-import { listenForDemoStop } from "../demo/demo.ts";
 import {
-  createDemoDirectory,
-  findDemoPrograms,
-  removeDemoDirectory,
-} from "../demo/session.ts";
-import { createPaint, escapeLines, EXIT, type Io } from "../io.ts";
-import { drawStand, numberArgument, type StandCommand } from "./arguments.ts";
-import { CHECK_COMMANDS } from "./check_commands.ts";
+  createPaint,
+  EXIT,
+  formatLines,
+  type Io,
+  readNamedText,
+  untilInterrupted,
+} from "../io.ts";
+import {
+  findLabPostgres,
+  formatStopwatch,
+  type LabOptions,
+  ownCommand,
+} from "../lab/cluster.ts";
+import {
+  createLabDirectory,
+  removeLabDirectory,
+  StopListener,
+} from "../lab/processes.ts";
+import { FAULT_COMMANDS, type StandCommand } from "./commands.ts";
 import { MACHINE_PARTS } from "./machine.ts";
-import { MACHINE_COMMANDS } from "./machine_commands.ts";
-import { NETWORK_COMMANDS } from "./network_commands.ts";
-import {
-  fetchLeadingView,
-  type Stand,
-  type StandOptions,
-  startStand,
-} from "./stand.ts";
+import { Stand } from "./stand.ts";
 import {
   enterPrivateNetwork,
   hasPrivateNetwork,
@@ -36,12 +37,10 @@ const LOG_LINES = 25;
 const REDRAW_MS = 400;
 /** The header, the count of rows and a blank line. */
 const EXTRA_LINES = 3;
-const MAX_FRAMES = 3600;
-const FRAME_MS = 1000;
 const USAGE_WIDTH = 37;
 
 /** The command line of `pgraft stand`. */
-export interface StandRequest {
+interface StandRequest {
   readonly nodes: number | null;
   readonly config: string | null;
   readonly postgres: number | null;
@@ -50,13 +49,13 @@ export interface StandRequest {
 
 /** Starts this program again in a private network, unless it is in one. */
 export async function isolateStand(
-  options: Pick<StandOptions, "major" | "say">,
+  options: LabOptions,
 ): Promise<void> {
   if (hasPrivateNetwork()) return;
   // If PostgreSQL must be downloaded, this is the last chance. The download is cached.
-  const directory = await createDemoDirectory();
-  await findDemoPrograms(directory, options).finally(() =>
-    removeDemoDirectory(directory)
+  const directory = await createLabDirectory();
+  await findLabPostgres(directory, options).finally(() =>
+    removeLabDirectory(directory)
   );
   await enterPrivateNetwork([...ownCommand(), ...Deno.args]);
 }
@@ -66,14 +65,15 @@ export async function printStandEvidence(
   stand: Stand,
   lines: number,
 ): Promise<void> {
-  for (const { id, node, directory } of stand.machines) {
-    const all = (await node.lastLines(Infinity)).split("\n").filter((line) =>
+  for (const { id, node } of stand.machines) {
+    const all = (await node.readLog()).filter((line) =>
       !/refused a client| audit: /.test(line)
     );
     await stand.say(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
-    const server = await Deno.readTextFile(`${directory}/run/server.log`).catch(
-      messageOf,
-    );
+    const server = await Deno.readTextFile(`${node.directory}/run/server.log`)
+      .catch(
+        messageOf,
+      );
     const notable = server.split("\n").filter((line) =>
       !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line)
     );
@@ -82,8 +82,8 @@ export async function printStandEvidence(
     );
   }
   await runStandLine(stand, "watch");
-  for (const { id, via, outcome } of stand.clients.all) {
-    await stand.say(`The ${via} client of node ${id}: ${outcome}`);
+  for (const { id, via, writer } of stand.clients) {
+    await stand.say(`The ${via} client of node ${id}: ${writer.outcome}`);
   }
 }
 
@@ -113,39 +113,34 @@ export async function runStand(
 ): Promise<number> {
   // The stand must still clean up after its terminal was closed.
   const say = (line: string): Promise<void> =>
-    io.out(`${escapeLines(line)}\n`).catch(() => {});
+    io.out(formatLines(line)).catch(() => {});
   const layout = parseStandLayout(
     nodes,
-    config === null
-      ? ""
-      : new TextDecoder().decode(await readNamedFile(io, config)),
+    config === null ? "" : await readNamedText(io, config),
   );
   for (const path of scripts) await readStandScript(path);
   await isolateStand({ major, say });
   if (layout.ignored.length > 0) {
     await say(`Without meaning here: ${layout.ignored.join(", ")}`);
   }
-  const { signal, failure, release } = listenForDemoStop();
+  using stop = new StopListener();
   try {
-    await using stand = await startStand({
+    await using stand = new Stand({
       layout,
       major,
       program: ownCommand(),
       say,
-      signal,
+      signal: stop.signal,
     });
-    if (scripts.length === 0 && io.inIsTerminal) {
-      await runStandPrompt(stand, io);
-    } else await runUnattended(stand, scripts, io);
+    await stand.start();
+    await (scripts.length === 0 && io.inIsTerminal
+      ? runStandPrompt(stand, io)
+      : runUnattended(stand, scripts, io));
     return EXIT.ok;
   } catch (error) {
-    if (signal.aborted && failure() === null) return EXIT.interrupted;
-    await io.err(
-      `pgraft: ${escapeLines(failure()?.stack ?? messageOf(error))}\n`,
-    );
+    if (stop.isInterrupted) return EXIT.interrupted;
+    await io.err(stop.explain(error));
     return EXIT.failure;
-  } finally {
-    release();
   }
 }
 
@@ -157,7 +152,7 @@ async function keepPicture(
 ): Promise<void> {
   const below = `\x1b[${stand.machines.length + EXTRA_LINES + 1}r`;
   while (!signal.aborted) {
-    const lines = [...await drawStand(stand, createPaint(io.color)), ""];
+    const lines = [...await stand.draw(createPaint(io.color)), ""];
     await io.out(
       `\x1b7${below}\x1b[?7l${
         lines.map((line, at) => `\x1b[${at + 1}H${line}\x1b[K`).join("")
@@ -189,7 +184,7 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
       ]);
       // An expectation compares with the roles before the fault.
       if (!line?.startsWith("expect")) {
-        stand.roles = await fetchLeadingView(stand) ?? stand.roles;
+        stand.roles = await stand.leadingView() ?? stand.roles;
       }
       goesOn = await runStandLine(stand, line ?? "exit").catch(
         async (error) => {
@@ -204,55 +199,37 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
   }
 }
 
-const EXIT_COMMAND: StandCommand = {
-  names: ["exit", "quit", "q"],
-  usage: "",
-  help: "Stop, and remove everything",
-  run: () => {},
-};
-const SCRIPT: StandCommand = {
-  names: ["script"],
-  usage: "FILE",
-  help: "Run a file of these commands",
-  run: (stand, words) => runStandScript(stand, words.join(" ")),
-};
+const EXIT_COMMAND: StandCommand = [
+  "exit, quit, q",
+  "",
+  "Stop, and remove everything",
+  () => {},
+];
+const SCRIPT: StandCommand = [
+  "script",
+  "FILE",
+  "Run a file of these commands",
+  (stand, words) => runStandScript(stand, words.join(" ")),
+];
 
 const COMMANDS: readonly StandCommand[] = [
-  ...NETWORK_COMMANDS,
-  ...MACHINE_COMMANDS,
-  ...CHECK_COMMANDS,
-  {
-    names: ["watch"],
-    usage: "[N]",
-    help: "Print the picture, each second N times",
-    run: async (stand, [count = "1"]) => {
-      for (
-        let left = numberArgument(count, "a number", 1, MAX_FRAMES);
-        left > 0 && !stand.signal.aborted;
-        left--
-      ) {
-        await stand.say(
-          (await drawStand(stand, createPaint(false))).join("\n"),
-        );
-        if (left > 1) await pause(systemClock(), FRAME_MS, stand.signal);
-      }
-    },
-  },
+  ...FAULT_COMMANDS,
   SCRIPT,
-  {
-    names: ["help", "h", "?"],
-    usage: "",
-    help: "Print this",
-    run: ({ say }) => say(standHelp()),
-  },
+  ["help, h, ?", "", "Print this", ({ say }) => say(standHelp())],
   EXIT_COMMAND,
 ];
+
+const COMMANDS_BY_NAME = new Map(
+  COMMANDS.flatMap((command) =>
+    command[0].split(", ").map((name) => [name, command])
+  ),
+);
 
 /** Lists the commands. */
 export function standHelp(): string {
   return [
-    ...COMMANDS.map(({ names, usage, help }) =>
-      `${names.join(", ")} ${usage}`.padEnd(USAGE_WIDTH) + help
+    ...COMMANDS.map(([names, usage, help]) =>
+      `${names} ${usage}`.padEnd(USAGE_WIDTH) + help
     ),
     "NODES: 1,2 or primary (the default), leader, standby1, standby2, standbys, all",
     `PART: ${MACHINE_PARTS.join(", ")}; by default all`,
@@ -260,18 +237,19 @@ export function standHelp(): string {
 }
 
 /** Splits a line into its command and arguments; null for a blank line or a comment. */
-export function parseStandLine(
+function parseStandLine(
   line: string,
 ): { readonly command: StandCommand; readonly words: string[] } | null {
   const words = line.trim().split(/\s+/);
   const name = words.splice(0, words[0] === "expect" ? 2 : 1).join(" ");
   if (name === "" || name.startsWith("#")) return null;
-  const command = COMMANDS.find(({ names }) => names.includes(name));
-  if (command?.usage === "" && words.length > 0) {
+  const command = COMMANDS_BY_NAME.get(name);
+  const [, usage] = command ?? [];
+  if (usage === "" && words.length > 0) {
     throw new StandRefusal(`${name} takes no arguments`);
   }
   if (command) return { command, words };
-  const meant = findNearestWord(name, COMMANDS.flatMap(({ names }) => names));
+  const meant = findNearestWord(name, COMMANDS_BY_NAME.keys());
   throw new StandRefusal(
     `There is no command "${name}"; ${
       meant ? `did you mean ${meant}` : "type help"
@@ -286,8 +264,10 @@ export async function runStandLine(
 ): Promise<boolean> {
   stand.signal.throwIfAborted();
   const parsed = parseStandLine(line);
-  await parsed?.command.run(stand, parsed.words);
-  return parsed?.command !== EXIT_COMMAND;
+  if (!parsed) return true;
+  const [, , , run] = parsed.command;
+  await run(stand, parsed.words);
+  return parsed.command !== EXIT_COMMAND;
 }
 
 /** Reads a script, and checks the names of its commands. */
@@ -312,11 +292,7 @@ async function runStandScript(
   const startedMs = performance.now();
   for (const [at, line] of (await readStandScript(path)).entries()) {
     if (parseStandLine(line)) {
-      await stand.say(
-        `${
-          ((performance.now() - startedMs) / 1000).toFixed(1).padStart(5)
-        } s  ${line}`,
-      );
+      await stand.say(`${formatStopwatch(startedMs)}  ${line}`);
     }
     const goesOn = await runStandLine(stand, line).catch((error) => {
       throw new Error(`${path}:${at + 1}: ${line}: ${messageOf(error)}`);

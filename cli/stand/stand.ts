@@ -1,285 +1,423 @@
 import { join } from "node:path";
 import {
   messageOf,
-  type OsAccount,
+  pause,
   pollUntil,
+  present,
   systemClock,
 } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
-import { collectLogTails } from "../demo/cluster.ts";
+import { formatCell, type TableCell, tableLines } from "../ctl/output.ts";
+import { compact, type Paint } from "../io.ts";
 import {
-  createDemoDirectory,
-  findDemoPrograms,
-  removeStaleDemos,
-} from "../demo/session.ts";
+  errorWithLogs,
+  findLabPostgres,
+  type LabOptions,
+  launchCluster,
+  LocalNode,
+} from "../lab/cluster.ts";
+import { type LabSession, LedgerWriter, verifyRows } from "../lab/ledger.ts";
 import {
-  type DemoConnection,
-  type DemoTarget,
-  openDemoConnection,
-} from "../demo/writer.ts";
+  createLabDirectory,
+  removeStaleDirectories,
+} from "../lab/processes.ts";
 import {
-  STAND_TABLE,
-  type StandClients,
-  startStandClients,
-} from "./clients.ts";
-import {
-  createStandMachine,
-  fetchMachineView,
   removeStandDirectory,
-  type StandMachine,
+  StandClock,
+  StandDisk,
+  StandMachine,
 } from "./machine.ts";
-import { type StandNetwork, startStandNetwork } from "./network.ts";
-import { STAND_PORTS, type StandLayout } from "./system.ts";
+import { StandNetwork } from "./network.ts";
+import { STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
 
-const DIRECTORY_PREFIX = "pgraft-stand-";
+/**
+ * The fault stand: a cluster whose nodes have their own network, disk and clock, and clients that keep a ledger.
+ * `docs/faults.md` describes it.
+ */
+
 /** Generous for a slow machine, and shorter than the patience of the clients. */
 export const EXPECT_TIMEOUT_MS = 75_000;
 const POLL_MS = 200;
+/** As patient as an application: it is the router's job to end a session with a lost primary. */
+const CLIENT = { statementMs: 90_000, everyMs: 100, retryMs: 250 };
+const MAX_VIOLATIONS = 100;
+/** A client whose statement takes longer is shown as waiting. */
+const WAITING_MS = 1000;
+const COLUMNS = [
+  "NODE",
+  "HEARS",
+  "TERM",
+  "LEADER",
+  "PRIMARY",
+  "STATE",
+  "CLIENT",
+  "FAULTS",
+];
 
-/** Options of {@linkcode startStand}. */
-export interface StandOptions {
+interface StandOptions extends LabOptions {
   readonly layout: StandLayout;
-  /** PostgreSQL's major version; null for the newest installed. */
-  readonly major: number | null;
   /** The command line of pgraft. */
   readonly program: readonly string[];
   /** Whether the nodes archive to a directory that no fault reaches. */
   readonly hasBackups?: boolean;
-  /** Prints a line. */
-  readonly say: (line: string) => Promise<void>;
   /** Ends all waiting. */
   readonly signal: AbortSignal;
   /** Called for each row that is acknowledged through a router. */
   readonly onAcknowledged?: () => void;
 }
 
-/** A running stand. Disposal removes all of it. */
-export interface Stand extends StandOptions, AsyncDisposable {
-  readonly root: string;
-  readonly machines: readonly StandMachine[];
+/** A client that writes through its node's router, or straight into its node's PostgreSQL. */
+interface StandClient {
+  readonly id: number;
+  readonly via: "router" | "direct";
+  readonly writer: LedgerWriter;
+}
+
+/** Disposal removes all of a stand. The process must have a private network. */
+export class Stand implements AsyncDisposable {
+  readonly say: LabOptions["say"];
+  readonly signal: AbortSignal;
   readonly network: StandNetwork;
-  readonly clients: StandClients;
-  /** The busy loops that starve the processors. */
-  readonly hogs: Deno.ChildProcess[];
+  readonly machines: StandMachine[] = [];
+  readonly clients: StandClient[] = [];
+  root = "";
   /** The view to which words such as `primary` refer. */
-  roles: ClusterJson;
-}
+  roles: ClusterJson | null = null;
+  readonly #stack = new AsyncDisposableStack();
+  /** The busy loops that starve the processors. */
+  readonly #hogs: Deno.ChildProcess[] = [];
+  /** What the clients have seen wrong. */
+  readonly #violations: string[] = [];
+  /** The highest timeline that has acknowledged a row. Each change of primary brings a higher one. */
+  #timeline = 0;
 
-type Machines = Pick<Stand, "machines" | "signal">;
-
-/** The view of a node that knows the newest leader; null if none knows one. */
-export async function fetchLeadingView(
-  { machines }: Machines,
-): Promise<ClusterJson | null> {
-  const views = await Promise.all(machines.map(fetchMachineView));
-  return views.filter((view, at) => view?.leader_id === at + 1).sort((a, b) =>
-    (b?.term ?? 0) - (a?.term ?? 0)
-  )[0] ?? null;
-}
-
-/** Waits until `look` returns something. An error of it counts as "not yet". */
-export async function expectOnStand<T>(
-  { signal }: Pick<Stand, "signal">,
-  what: string,
-  look: () => T | null | Promise<T | null>,
-  timeoutMs = EXPECT_TIMEOUT_MS,
-): Promise<T> {
-  let last = "";
-  const found = await pollUntil(() =>
-    Promise.try(look).catch((error) => {
-      last = `: ${messageOf(error)}`;
-      return null;
-    }), {
-    clock: systemClock(),
-    timeoutMs,
-    everyMs: POLL_MS,
-    signal,
-  });
-  signal.throwIfAborted();
-  if (found !== null) return found;
-  throw new Error(
-    `Waited ${timeoutMs / 1000} s in vain until ${what}${last}`,
-  );
-}
-
-/** Waits until every node votes and serves, and the sync rule names all standbys. */
-export function expectHealthyStand(
-  stand: Machines,
-  timeoutMs?: number,
-): Promise<ClusterJson> {
-  const size = stand.machines.length;
-  return expectOnStand(stand, "the cluster is healthy", async () => {
-    const view = await fetchLeadingView(stand);
-    if (!view?.primary || !view.sync) {
-      throw new Error(view?.service?.text ?? "There is no leader");
-    }
-    const { members, sync } = view;
-    const ailing = members.find((one) =>
-      one.raft === "learner" || one.order?.state === "under way" ||
-      one.trouble || !(one.open || one.state === "streaming")
-    );
-    if (ailing) {
-      throw new Error(
-        `${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`,
-      );
-    }
-    const isGuarded = sync.mode === "off"
-      ? sync.required === 0
-      : sync.standbys.length === size - 1 &&
-        sync.required === Math.floor(size / 2);
-    return members.length === size && isGuarded ? view : null;
-  }, timeoutMs);
-}
-
-function targetOf({ host }: StandMachine, port: number): DemoTarget {
-  return { host, port, user: "postgres", password: "" };
-}
-
-/** Lends a session with a machine's PostgreSQL. */
-export async function withMachineSession<T>(
-  machine: StandMachine,
-  use: (session: DemoConnection) => Promise<T>,
-  port = STAND_PORTS.postgres,
-): Promise<T> {
-  const session = openDemoConnection(targetOf(machine, port));
-  try {
-    return await use(session);
-  } finally {
-    session.close();
+  constructor(readonly options: StandOptions) {
+    const { raftPorts, network } = options.layout;
+    this.say = options.say;
+    this.signal = options.signal;
+    this.network = new StandNetwork(raftPorts.map((_, at) => at + 1), network);
   }
-}
 
-/** Sets the number of busy loops. Each ends by itself if the stand is killed. */
-export async function setHogs(
-  { hogs }: Pick<Stand, "hogs">,
-  count: number,
-): Promise<void> {
-  for (const hog of hogs.splice(count)) await hog[Symbol.asyncDispose]();
-  while (hogs.length < count) {
-    hogs.push(
-      new Deno.Command("sh", {
-        args: ["-c", "while kill -0 $PPID; do :; done"],
-        stdin: "null",
-        stderr: "null",
-        detached: true,
-      }).spawn(),
-    );
-  }
-}
-
-async function formCluster(
-  { machines, signal }: Machines,
-): Promise<ClusterJson> {
-  for (const { node } of machines) node.start();
-  // All standbys clone at once, onto one real disk.
-  const roles = await expectHealthyStand(
-    { machines, signal },
-    machines.length * EXPECT_TIMEOUT_MS,
-  ).catch(
-    async (error) => {
-      throw new Error(
-        `${messageOf(error)}. The nodes logged\n${await collectLogTails(
-          machines.map(({ node }) => node),
-        )}`,
-      );
-    },
-  );
-  await expectOnStand(
-    { signal },
-    "the clients have a table",
-    () =>
-      Promise.any(machines.map((one) =>
-        withMachineSession(
-          one,
-          (session) => session.run(STAND_TABLE, [], EXPECT_TIMEOUT_MS),
-        )
-      )),
-  );
-  return roles;
-}
-
-/** Starts a cluster with its clients, and waits until it is healthy. The process must have a private network. */
-export async function startStand(options: StandOptions): Promise<Stand> {
-  const { layout, say, signal, program, onAcknowledged = () => {} } = options;
-  await using stack = new AsyncDisposableStack();
-  const root = stack.adopt(
-    await createDemoDirectory(DIRECTORY_PREFIX),
-    removeStandDirectory,
-  );
-  for (
-    const swept of await removeStaleDemos(
-      root,
-      DIRECTORY_PREFIX,
+  /** Starts the cluster and its clients, and waits until it is healthy. */
+  async start(): Promise<void> {
+    const { say, network, machines, options: { layout, program, hasBackups } } =
+      this;
+    const root = this.root = this.#stack.adopt(
+      await createLabDirectory("pgraft-stand-"),
       removeStandDirectory,
-    )
-  ) await say(`Cleared away ${swept}, left by a stand that was killed`);
-  const { programs: postgres, words } = await findDemoPrograms(root, options);
-  const ids = layout.raftPorts.map((_, at) => at + 1);
-  await say(`Starting ${ids.length} nodes with ${words}, in ${root}`);
-  const network = stack.use(await startStandNetwork(ids, layout.network));
-  const shared = await makeSharedFiles(root, postgres.account);
-  const backups = options.hasBackups ? shared : null;
-  const machines: StandMachine[] = [];
-  for (const id of ids) {
-    machines.push(
-      stack.adopt(
-        await createStandMachine(
-          { root, layout, network, postgres, program, backups },
-          id,
+    );
+    for (
+      const swept of await removeStaleDirectories(root, removeStandDirectory)
+    ) {
+      await say(`Cleared away ${swept}, left by a stand that was killed`);
+    }
+    const postgres = await findLabPostgres(root, this.options);
+    await say(
+      `Starting ${layout.raftPorts.length} nodes with ${postgres.words}, in ${root}`,
+    );
+    await this.#stack.use(network).start();
+    const backups = join(root, "backups");
+    await Deno.mkdir(backups, { mode: 0o700 });
+    if (postgres.account) chownToAccount(backups, postgres.account);
+    const binDirs = new Map<number, string>();
+    for (const [at, raft] of layout.raftPorts.entries()) {
+      const id = at + 1;
+      const disk = new StandDisk(join(root, `disk${id}`));
+      await disk.create();
+      const clock = new StandClock(join(root, `clock${id}`));
+      binDirs.set(
+        id,
+        await clock.wrapPrograms(postgres.binDir, join(root, `bin${id}`)),
+      );
+      const node = new LocalNode(root, {
+        id,
+        host: network.hostOf(id),
+        ports: { ...STAND_PORTS, raft },
+        directory: join(disk.path, "node"),
+      });
+      const machine = this.#stack.use(
+        new StandMachine(node, disk, clock, network.enter(id)),
+      );
+      machine.install(program);
+      machines.push(machine);
+    }
+    const nodes = machines.map(({ node }) => node);
+    await launchCluster(root, postgres, nodes, ({ id }) => ({
+      "cluster.name": "stand",
+      "log.level": layout.logLevel,
+      "postgresql.bin_dir": present(binDirs.get(id), "its programs"),
+      "postgresql.parameters.max_wal_size": "128MB",
+      // A killed server leaves nothing outside its directory.
+      "postgresql.parameters.dynamic_shared_memory_type": "sysv",
+      // Only the stand's own processes are in this network.
+      "postgresql.hba.stand": `host all postgres ${layout.network}.0/24 trust`,
+      ...hasBackups &&
+        {
+          "backup.target": backups,
+          "backup.test_interval": "0",
+          "backup.keep_for": "10min",
+        },
+    }));
+    // All standbys clone at once, onto one real disk.
+    this.roles = await this.expectHealthy(nodes.length * EXPECT_TIMEOUT_MS)
+      .catch(async (error) => {
+        throw await errorWithLogs(messageOf(error), nodes);
+      });
+    await this.expect(
+      "the clients have a table",
+      () =>
+        Promise.any(machines.map((one) =>
+          one.query(
+            "create table if not exists stand_rows (client text, number bigint)",
+            EXPECT_TIMEOUT_MS,
+          )
+        )),
+    );
+    for (const machine of machines) {
+      this.#startClient(machine, "router", STAND_PORTS.readWrite);
+      this.#startClient(machine, "direct", STAND_PORTS.postgres);
+    }
+  }
+
+  #startClient(
+    machine: StandMachine,
+    via: StandClient["via"],
+    port: number,
+  ): void {
+    const { id } = machine;
+    const writer = new LedgerWriter({
+      ...CLIENT,
+      connect: () => machine.connect(port),
+      isStandby: (session) => session.isStandby(CLIENT.statementMs),
+      insert: async (session, number) => {
+        const newest = this.#timeline;
+        const [row] = await session.run(
+          `insert into stand_rows values ('${via}${id}', ${number})
+           returning left(pg_walfile_name(pg_current_wal_lsn()), 8) as timeline`,
+          CLIENT.statementMs,
+        );
+        const timeline = parseInt(String(row?.["timeline"]), 16);
+        if (timeline < newest && this.#violations.length < MAX_VIOLATIONS) {
+          this.#violations.push(
+            `Two primaries at ${
+              new Date().toISOString()
+            }: timeline ${timeline} took a write after timeline ${newest}`,
+          );
+        }
+        this.#timeline = Math.max(this.#timeline, timeline);
+        if (via === "router") this.options.onAcknowledged?.();
+      },
+    });
+    this.clients.push({ id, via, writer });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await using _machines = this.#stack;
+    await this.setHogs(0);
+    await Promise.all(this.clients.map(({ writer }) => {
+      writer.disconnect();
+      return writer.stop();
+    }));
+  }
+
+  /** Returns what is wrong with a server's rows, or was seen wrong by a client. */
+  async findViolations(server: LabSession): Promise<string[]> {
+    const found = [...this.#violations];
+    for (const { id, via, writer } of this.clients) {
+      const { lost, twice } = await verifyRows(
+        server,
+        writer,
+        `(select * from stand_rows where client = '${via}${id}') own`,
+      );
+      if (lost !== 0 || twice !== 0) {
+        found.push(
+          `The ${via} client of node ${id} has lost ${lost} acknowledged rows, and has ${twice} twice`,
+        );
+      }
+    }
+    return found;
+  }
+
+  /** Finds the machines that words name, or else those that `fallback` names. */
+  named(words: readonly string[], fallback = "primary"): StandMachine[] {
+    const names = (words.length > 0 ? words : [fallback]).flatMap((word) =>
+      word.toLowerCase().split(",")
+    );
+    return [
+      ...new Set(names.flatMap((name) =>
+        this.#idsOf(name).map((id) => {
+          const machine = this.machine(id);
+          if (machine) return machine;
+          throw new StandRefusal(
+            `There is no node "${name}"; name 1 to ${this.machines.length}, primary, leader, standby1, standbys or all`,
+          );
+        })
+      )),
+    ];
+  }
+
+  machine(id?: number): StandMachine | undefined {
+    return this.machines.find((one) => one.id === id);
+  }
+
+  #idsOf(word: string): (number | undefined)[] {
+    const primary = this.roles?.primary?.id;
+    const all = this.machines.map(({ id }) => id);
+    const standbys = all.filter((id) => id !== primary);
+    if (word === "all") return all;
+    if (word === "standbys") return standbys;
+    if (word === "primary") return [primary];
+    if (word === "leader") return [this.roles?.leader_id];
+    const standby = /^standby(\d?)$/.exec(word);
+    return [standby ? standbys[Number(standby[1] || 1) - 1] : Number(word)];
+  }
+
+  /** The view of the newest leader; null if no node leads. */
+  async leadingView(): Promise<ClusterJson | null> {
+    const views = await Promise.all(this.machines.map((one) => one.view()));
+    return compact(views.filter((view, at) => view?.leader_id === at + 1)).sort(
+      (a, b) => b.term - a.term,
+    )[0] ?? null;
+  }
+
+  pause(ms: number): Promise<void> {
+    return pause(systemClock(), ms, this.signal);
+  }
+
+  /** Waits until `look` returns something other than null or false. An error of it counts as "not yet". */
+  async expect<T>(
+    what: string,
+    look: () => T | null | false | Promise<T | null | false>,
+    timeoutMs = EXPECT_TIMEOUT_MS,
+  ): Promise<T> {
+    let last = "";
+    const found = await pollUntil(
+      () =>
+        Promise.try(look).then(
+          (value) => value === false ? null : value,
+          (error) => {
+            last = `: ${messageOf(error)}`;
+            return null;
+          },
         ),
-        endMachine,
-      ),
+      {
+        clock: systemClock(),
+        timeoutMs,
+        everyMs: POLL_MS,
+        signal: this.signal,
+      },
+    );
+    this.signal.throwIfAborted();
+    if (found !== null) return found;
+    throw new Error(
+      `Waited ${timeoutMs / 1000} s in vain until ${what}${last}`,
     );
   }
-  const roles = await formCluster({ machines, signal });
-  const clients = stack.use(startStandClients(
-    machines.flatMap((one) => [
-      {
-        id: one.id,
-        via: "router",
-        target: targetOf(one, STAND_PORTS.readWrite),
-      },
-      {
-        id: one.id,
-        via: "direct",
-        target: targetOf(one, STAND_PORTS.postgres),
-      },
-    ]),
-    onAcknowledged,
-  ));
-  const hogs: Deno.ChildProcess[] = [];
-  stack.defer(() => setHogs({ hogs }, 0));
-  const ending = stack.move();
-  return {
-    ...options,
-    root,
-    machines,
-    network,
-    clients,
-    hogs,
-    roles,
-    [Symbol.asyncDispose]: () => ending.disposeAsync(),
-  };
-}
 
-/** Makes the cluster's secret, and returns a directory for its backups. */
-async function makeSharedFiles(
-  root: string,
-  account: OsAccount | null,
-): Promise<string> {
-  const [secret, backups] = [join(root, "secret"), join(root, "backups")];
-  await Deno.writeTextFile(secret, crypto.randomUUID() + crypto.randomUUID(), {
-    mode: 0o600,
-  });
-  await Deno.mkdir(backups, { mode: 0o700 });
-  if (account) {
-    [secret, backups].forEach((path) => chownToAccount(path, account));
+  /** Waits until every node votes and serves, and the sync rule names all standbys. */
+  expectHealthy(timeoutMs?: number): Promise<ClusterJson> {
+    const size = this.machines.length;
+    return this.expect("the cluster is healthy", async () => {
+      const view = await this.leadingView();
+      if (!view?.primary || !view.sync) {
+        throw new Error(view?.service?.text ?? "There is no leader");
+      }
+      const { members, sync } = view;
+      const ailing = members.find((one) =>
+        one.raft === "learner" || one.order?.state === "under way" ||
+        one.trouble || !(one.open || one.state === "streaming")
+      );
+      if (ailing) {
+        throw new Error(
+          `${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`,
+        );
+      }
+      const isGuarded = sync.mode === "off"
+        ? sync.required === 0
+        : sync.standbys.length === size - 1 &&
+          sync.required === Math.floor(size / 2);
+      return members.length === size && isGuarded ? view : null;
+    }, timeoutMs);
   }
-  return backups;
+
+  /** Sets the number of busy loops. Each ends by itself if the stand is killed. */
+  async setHogs(count: number): Promise<void> {
+    for (const hog of this.#hogs.splice(count)) {
+      await hog[Symbol.asyncDispose]();
+    }
+    while (this.#hogs.length < count) {
+      this.#hogs.push(
+        new Deno.Command("sh", {
+          args: ["-c", "while kill -0 $PPID; do :; done"],
+          stdin: "null",
+          stderr: "null",
+          detached: true,
+        }).spawn(),
+      );
+    }
+  }
+
+  /** Draws a row for each node: whose packets reach it, what it believes, and what its router's client gets. */
+  async draw(paint: Paint): Promise<string[]> {
+    const rows = await Promise.all(this.machines.map((one) => this.#row(one)));
+    const acknowledged = this.clients.reduce(
+      (sum, { writer }) => sum + writer.acknowledged,
+      0,
+    );
+    return [
+      ...tableLines(COLUMNS, rows, paint),
+      `${acknowledged} rows acknowledged`,
+    ];
+  }
+
+  async #row(machine: StandMachine): Promise<TableCell[]> {
+    const { id, node, disk, clock, frozen } = machine;
+    const view = await machine.view();
+    const heard = this.machines.map((other) => {
+      const link = this.network.link(other.id, id);
+      if (!link) return ".";
+      return link.isCut || other.node.condition !== "running" ? "x" : other.id;
+    });
+    const own = view?.members.find((one) => one.id === id);
+    const state = own?.role !== "primary"
+      ? own?.state
+      : own.open
+      ? "primary"
+      : "closed";
+    const links = this.network.links.filter(({ to }) => to === id);
+    const faults = compact([
+      node.condition !== "running" && node.condition,
+      ...[...frozen].map((part) => `${part} frozen`),
+      disk.state !== "ok" && `disk ${disk.state}`,
+      clock.offsetSeconds !== 0 && `clock ${clock.offsetSeconds} s`,
+      links.some(({ delayMs }) => delayMs > 0) && "slow",
+      links.some(({ lossPercent }) => lossPercent > 0) && "loss",
+    ]);
+    return [
+      ...[
+        id,
+        heard.join(" "),
+        view?.term,
+        view?.leader_id || null,
+        view?.primary?.id,
+        state,
+      ].map(formatCell),
+      clientCell(
+        this.clients.find((one) => one.id === id && one.via === "router")
+          ?.writer,
+      ),
+      { text: faults.join(", "), style: "red" },
+    ];
+  }
 }
 
-async function endMachine({ node, disk }: StandMachine): Promise<void> {
-  if (disk.state() !== "fail") await disk.set("ok");
-  await node.kill();
+function clientCell(writer?: LedgerWriter): TableCell {
+  const waitedMs = performance.now() - (writer?.waitingSinceMs ?? Infinity);
+  if (waitedMs > WAITING_MS) {
+    return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
+  }
+  return writer?.outcome === "writes"
+    ? { text: "writes", style: "green" }
+    : { text: "fails", style: "red" };
 }

@@ -11,9 +11,9 @@ import {
   configValue,
   type NodeConfig,
 } from "../platform/config/node_config.ts";
-import type { ConfigProblem } from "../platform/config/origin.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
+import type { ConfigProblem } from "../platform/config/sources.ts";
 import { certificateProblems } from "../platform/http/credentials.ts";
 import {
   resolveTrustedPath,

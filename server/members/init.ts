@@ -21,7 +21,6 @@ import {
   loadConfiguration,
 } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { formatConfigProblem } from "../platform/config/origin.ts";
 import {
   formatConfigFile,
   loadSettingTexts,
@@ -29,6 +28,7 @@ import {
 } from "../platform/config/report.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
+import { formatConfigProblem } from "../platform/config/sources.ts";
 import { BOOLEAN_TYPE } from "../platform/config/value_types.ts";
 import {
   createConfigFiles,

@@ -20,13 +20,11 @@ import { nodeAccount } from "../../members/drop_root.ts";
 import { checkPortsAvailable } from "../../members/host_checks.ts";
 import { INIT_FILES, prepareDataDirectory } from "../../members/init.ts";
 import { withoutUnmadeTls } from "../../members/secret.ts";
-import {
-  DEFAULT_CONFIG_FILE,
-  loadConfiguration,
-} from "../../platform/config/load.ts";
+import { loadConfiguration } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { loadSettingTexts } from "../../platform/config/report.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { DEFAULT_CONFIG_FILE } from "../../platform/config/sources.ts";
 import {
   createConfigFiles,
   makeConfigDirectory,

@@ -9,8 +9,7 @@ import {
 } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
-import { type ConfigProblem, formatOrigin } from "./origin.ts";
-import { settingOf } from "./setting_names.ts";
+import { settingName } from "./setting_names.ts";
 import {
   API_SETTINGS,
   BRIDGE_SETTINGS,
@@ -18,201 +17,184 @@ import {
   NODE_SETTINGS,
   RAFT_SETTINGS,
 } from "./settings.ts";
-import { resolvedValueOf, type ResolvedValues } from "./sources.ts";
 import type { SettingDefinition } from "./value_types.ts";
-
-/** Formats `section.key is value (origin)`. */
-function describeSetting(
-  values: ResolvedValues,
-  row: SettingDefinition<unknown>,
-): string {
-  const value = resolvedValueOf(values, row);
-  const settled = values.get(row);
-  if (value === undefined || settled === undefined) return settingOf(row).name;
-  const text = row.type.format(value);
-  const shown = text === "" ? "empty" : text;
-  return `${settingOf(row).name} is ${shown} (${formatOrigin(settled.origin)})`;
-}
-
-function problem(
-  values: ResolvedValues,
-  row: SettingDefinition<unknown>,
-  message: string,
-): ConfigProblem {
-  return { origin: values.get(row)?.origin ?? null, message };
-}
-
-function isExplicit(
-  values: ResolvedValues,
-  row: SettingDefinition<unknown>,
-): boolean {
-  const origin = values.get(row)?.origin;
-  return origin !== undefined && origin.kind !== "default";
-}
-
-function checkTimes(values: ResolvedValues): ConfigProblem[] {
-  const heartbeat = RAFT_SETTINGS.heartbeatIntervalMs;
-  const timeout = RAFT_SETTINGS.electionTimeoutMs;
-  const heartbeatMs = resolvedValueOf(values, heartbeat);
-  const timeoutMs = resolvedValueOf(values, timeout);
-  if (heartbeatMs === undefined || timeoutMs === undefined) return [];
-  const leastMs = heartbeatMs * MIN_HEARTBEATS;
-  if (timeoutMs >= leastMs) return [];
-  const culprit = isExplicit(values, timeout) ? timeout : heartbeat;
-  return [problem(
-    values,
-    culprit,
-    `${describeSetting(values, timeout)} and ${
-      describeSetting(values, heartbeat)
-    }; ` +
-      `allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${
-        formatDuration(leastMs)
-      }`,
-  )];
-}
-
-function checkFormation(values: ResolvedValues): ConfigProblem[] {
-  const { members, join } = CLUSTER_SETTINGS;
-  const founding = resolvedValueOf(values, members);
-  const peers = resolvedValueOf(values, join);
-  if (founding === undefined || peers === undefined) return [];
-  if (founding.length > 0 && peers.length > 0) {
-    return [problem(
-      values,
-      join,
-      `${describeSetting(values, join)} and ${
-        describeSetting(values, members)
-      }; ` +
-        `allowed: one of them, members for a node that founds the cluster, join for one that comes later`,
-    )];
-  }
-  if (founding.length > 0 || peers.length > 0) return [];
-  return [{
-    origin: null,
-    message:
-      "Neither cluster.members nor cluster.join is set; set members in [cluster] to " +
-      "found a cluster (1@10.0.0.1:7400, 2@10.0.0.2:7400), or join to the peers of a running one",
-  }];
-}
-
-function checkOwnMember(values: ResolvedValues): ConfigProblem[] {
-  const id = resolvedValueOf(values, NODE_SETTINGS.id);
-  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
-  if (id === undefined || members.length === 0) return [];
-  const own = members.find((member) => member.id === id);
-  if (own === undefined) {
-    return [problem(
-      values,
-      CLUSTER_SETTINGS.members,
-      `${
-        describeSetting(values, CLUSTER_SETTINGS.members)
-      } without this node, ` +
-        `${
-          describeSetting(values, NODE_SETTINGS.id)
-        }; add it, or set cluster.join instead`,
-    )];
-  }
-  const advertise = resolvedValueOf(values, RAFT_SETTINGS.advertise);
-  if (advertise === undefined) return [];
-  if (formatHostPort(advertise) === formatHostPort(own.address)) return [];
-  return [problem(
-    values,
-    RAFT_SETTINGS.advertise,
-    `${
-      describeSetting(values, RAFT_SETTINGS.advertise)
-    }, but cluster.members has ` +
-      `${id}@${formatHostPort(own.address)}; allowed: the same address in both`,
-  )];
-}
-
-/** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
-function unreachableReason(
-  { host, port }: HostPort,
-  isHttp: boolean,
-): string | null {
-  if (isUnspecified(host)) return "which is a wildcard address";
-  return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
-}
-
-function checkMemberAddresses(values: ResolvedValues): ConfigProblem[] {
-  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
-  const wrong = members.find(({ address }) => unreachableReason(address, true));
-  if (wrong === undefined) return [];
-  return [problem(
-    values,
-    CLUSTER_SETTINGS.members,
-    `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ` +
-      `${
-        unreachableReason(wrong.address, true)
-      }; allowed: the address at which the peers reach the member`,
-  )];
-}
-
-function checkAdvertised(values: ResolvedValues): ConfigProblem[] {
-  const members = resolvedValueOf(values, CLUSTER_SETTINGS.members) ?? [];
-  const rows = [
-    RAFT_SETTINGS.advertise,
-    API_SETTINGS.advertise,
-    POSTGRESQL_SETTINGS.advertise,
-  ];
-  return rows.flatMap((row) => {
-    const address = resolvedValueOf(values, row);
-    if (address === undefined) return [];
-    const why = unreachableReason(
-      address,
-      row !== POSTGRESQL_SETTINGS.advertise,
-    );
-    if (why === null) return [];
-    const isFollowUp = isUnspecified(address.host) &&
-      row !== RAFT_SETTINGS.advertise && !isExplicit(values, row);
-    // A bad address in cluster.members is reported by `checkMemberAddresses`.
-    const isMember = members.some((member) =>
-      formatHostPort(member.address) === formatHostPort(address)
-    );
-    if (isFollowUp || isMember) return [];
-    return [problem(
-      values,
-      row,
-      `${describeSetting(values, row)}, ${why}; set ${
-        settingOf(row).name
-      } to the address at which others reach this node`,
-    )];
-  });
-}
+import type { SettingValues } from "./values.ts";
 
 /** How to create a valid secret. */
 const SECRET_HINT =
   "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
 
+type Row = SettingDefinition<unknown>;
+
+/** Refuses two settings that contradict each other. The error stands where `culprit` was set. */
+function refusePair(
+  values: SettingValues,
+  first: Row,
+  second: Row,
+  allowed: string,
+  culprit = first,
+): void {
+  values.refuse(
+    culprit,
+    `${values.describe(first)} and ${values.describe(second)}${allowed}`,
+  );
+}
+
+/** Refuses `row` if it is set and `needed` is not. Returns whether it did. */
+function refuseAlone(
+  values: SettingValues,
+  row: Row,
+  needed: Row,
+  advice: string,
+): boolean {
+  const isAlone = Boolean(values.get(row)) && values.get(needed) === null;
+  if (isAlone) {
+    values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
+  }
+  return isAlone;
+}
+
+function checkTimes(values: SettingValues): void {
+  const { heartbeatIntervalMs: heartbeat, electionTimeoutMs: timeout } =
+    RAFT_SETTINGS;
+  const leastMs = (values.get(heartbeat) ?? 0) * MIN_HEARTBEATS;
+  if ((values.get(timeout) ?? leastMs) >= leastMs) return;
+  refusePair(
+    values,
+    timeout,
+    heartbeat,
+    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${
+      formatDuration(leastMs)
+    }`,
+    values.isDefault(timeout) ? heartbeat : timeout,
+  );
+}
+
+function checkFormation(values: SettingValues): void {
+  const { members, join } = CLUSTER_SETTINGS;
+  const founders = values.get(members)?.length;
+  const peers = values.get(join)?.length;
+  if (founders && peers) {
+    refusePair(
+      values,
+      join,
+      members,
+      "; allowed: one of them, members for a node that founds the cluster, join for one that comes later",
+    );
+  } else if (founders === 0 && peers === 0) {
+    values.refuse(
+      null,
+      "Neither cluster.members nor cluster.join is set; set members in [cluster] to " +
+        "found a cluster (1@10.0.0.1:7400, 2@10.0.0.2:7400), or join to the peers of a running one",
+    );
+  }
+}
+
+function checkOwnMember(values: SettingValues): void {
+  const id = values.get(NODE_SETTINGS.id);
+  const members = values.get(CLUSTER_SETTINGS.members);
+  if (!id || !members?.length) return;
+  const own = members.find((member) => member.id === id);
+  const advertised = values.get(RAFT_SETTINGS.advertise);
+  if (!own) {
+    values.refuseValue(
+      CLUSTER_SETTINGS.members,
+      ` without this node, ${
+        values.describe(NODE_SETTINGS.id)
+      }; add it, or set cluster.join instead`,
+    );
+  } else if (
+    advertised && formatHostPort(advertised) !== formatHostPort(own.address)
+  ) {
+    values.refuseValue(
+      RAFT_SETTINGS.advertise,
+      `, but cluster.members has ${id}@${
+        formatHostPort(own.address)
+      }; allowed: the same address in both`,
+    );
+  }
+}
+
+/** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
+function whyUnreachable(
+  { host, port }: HostPort,
+  isHttp = true,
+): string | null {
+  if (isUnspecified(host)) return "which is a wildcard address";
+  return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
+}
+
+function checkAdvertised(values: SettingValues): void {
+  const members = values.get(CLUSTER_SETTINGS.members) ?? [];
+  const wrong = members.find(({ address }) => whyUnreachable(address));
+  if (wrong) {
+    values.refuse(
+      CLUSTER_SETTINGS.members,
+      `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ${
+        whyUnreachable(wrong.address)
+      }; allowed: the address at which the peers reach the member`,
+    );
+  }
+  for (
+    const { advertise: row } of [
+      RAFT_SETTINGS,
+      API_SETTINGS,
+      POSTGRESQL_SETTINGS,
+    ]
+  ) {
+    const address = values.get(row);
+    const why = address &&
+      whyUnreachable(address, row !== POSTGRESQL_SETTINGS.advertise);
+    if (!why) continue;
+    const isFollowUp = isUnspecified(address.host) &&
+      row !== RAFT_SETTINGS.advertise && values.isDefault(row);
+    if (
+      isFollowUp ||
+      members.some((member) =>
+        formatHostPort(member.address) === formatHostPort(address)
+      )
+    ) continue;
+    values.refuseValue(
+      row,
+      `, ${why}; set ${
+        settingName(row)
+      } to the address at which others reach this node`,
+    );
+  }
+}
+
 /** A node that bootstraps alone generates its secret. Every other node must be given the shared one. */
-function checkSecret(values: ResolvedValues): ConfigProblem[] {
+function checkSecret(values: SettingValues): void {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
-  if (resolvedValueOf(values, secretFile) !== null) return [];
-  const joins = (resolvedValueOf(values, join) ?? []).length > 0;
-  const founders = (resolvedValueOf(values, members) ?? []).length;
+  const joins = Boolean(values.get(join)?.length);
+  const founders = values.get(members)?.length ?? 0;
   // `checkFormation` reports when both or neither of members and join are set.
-  if (joins === founders > 0 || founders === 1) return [];
-  const isDefault = values.get(secretFile)?.origin.kind === "default";
-  const missing = isDefault
-    ? `cluster.secret_file is not set, nor is there ${secretFile.default}`
-    : describeSetting(values, secretFile);
+  if (
+    values.get(secretFile) !== null || joins === founders > 0 || founders === 1
+  ) return;
+  const [culprit, missing] = values.isDefault(secretFile)
+    ? [
+      joins ? join : members,
+      `cluster.secret_file is not set, nor is there ${secretFile.default}`,
+    ]
+    : [secretFile, values.describe(secretFile)];
   const mend = joins
     ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
     : `make one for all of them: ${SECRET_HINT}`;
-  return [problem(
-    values,
-    isDefault ? joins ? join : members : secretFile,
+  values.refuse(
+    culprit,
     `Nodes authenticate with a shared secret, and ${missing}; ${mend}`,
-  )];
+  );
 }
 
-interface Listener {
-  readonly row: SettingDefinition<unknown>;
-  readonly address: HostPort;
+function collide(a?: HostPort | null, b?: HostPort | null): boolean {
+  if (!a || !b) return false;
+  return a.port === b.port &&
+    (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
 }
 
-function listeners(values: ResolvedValues): Listener[] {
-  const rows = [
+function checkPorts(values: SettingValues): void {
+  const rows: SettingDefinition<HostPort | null>[] = [
     RAFT_SETTINGS.listen,
     API_SETTINGS.listen,
     POSTGRESQL_SETTINGS.listen,
@@ -220,269 +202,152 @@ function listeners(values: ResolvedValues): Listener[] {
     ROUTER_SETTINGS.readOnly,
     BRIDGE_SETTINGS.listen,
   ];
-  return rows.flatMap((row) => {
-    const address = resolvedValueOf<HostPort | null>(values, row) ?? null;
-    return address === null ? [] : [{ row, address }];
-  });
-}
-
-function collide(a: HostPort, b: HostPort): boolean {
-  return a.port === b.port &&
-    (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
-}
-
-function checkPorts(values: ResolvedValues): ConfigProblem[] {
-  const all = listeners(values);
-  return all.flatMap((later, index) => {
-    const earlier = all.slice(0, index).find((other) =>
-      collide(other.address, later.address)
+  for (const [at, later] of rows.entries()) {
+    const earlier = rows.slice(0, at).find((row) =>
+      collide(values.get(row), values.get(later))
     );
-    if (earlier === undefined) return [];
-    const culprit = isExplicit(values, later.row) ? later.row : earlier.row;
-    return [problem(
+    if (!earlier) continue;
+    refusePair(
       values,
-      culprit,
-      `${describeSetting(values, earlier.row)} and ` +
-        `${
-          describeSetting(values, later.row)
-        }; allowed: a port of its own for each`,
-    )];
-  });
-}
-
-/** Reports `row` if it is set and `needed` is not. */
-function checkDependency(
-  values: ResolvedValues,
-  row: SettingDefinition<string | null>,
-  needed: SettingDefinition<string | null>,
-): ConfigProblem[] {
-  if ((resolvedValueOf(values, row) ?? null) === null) return [];
-  if (resolvedValueOf(values, needed) !== null) return [];
-  const message = `${describeSetting(values, row)}, but ${
-    settingOf(needed).name
-  } is not set; set both or none`;
-  return [problem(values, row, message)];
-}
-
-function checkApiTls(values: ResolvedValues): ConfigProblem[] {
-  const { tlsCert, tlsKey, tlsCa, tlsVerifyClients } = API_SETTINGS;
-  const problems = [
-    ...checkDependency(values, tlsCert, tlsKey),
-    ...checkDependency(values, tlsKey, tlsCert),
-  ];
-  if (resolvedValueOf(values, tlsVerifyClients) !== true) return problems;
-  const missing = [tlsCert, tlsCa].find((row) =>
-    resolvedValueOf(values, row) === null
-  );
-  if (missing === undefined || problems.length > 0) return problems;
-  return [problem(
-    values,
-    tlsVerifyClients,
-    `${describeSetting(values, tlsVerifyClients)}, but ${
-      settingOf(missing).name
-    } is not set; set it too`,
-  )];
-}
-
-/** Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local. */
-function checkTrust(values: ResolvedValues): ConfigProblem[] {
-  const { listen, trustLoopback } = API_SETTINGS;
-  const address = resolvedValueOf(values, listen);
-  const isSafe = resolvedValueOf(values, trustLoopback) !== true ||
-    address === undefined || isLoopback(address.host);
-  if (isSafe) return [];
-  return [problem(
-    values,
-    trustLoopback,
-    `${describeSetting(values, trustLoopback)} and ${
-      describeSetting(values, listen)
-    }, which other machines reach; allowed: for trials on 127.0.0.1 only, so leave it out and use tokens`,
-  )];
-}
-
-function checkApiFiles(values: ResolvedValues): ConfigProblem[] {
-  const { tokenFile, readTokenFile } = API_SETTINGS;
-  const problems = [...checkTrust(values), ...checkApiTls(values)];
-  const token = resolvedValueOf(values, tokenFile) ?? null;
-  const readToken = resolvedValueOf(values, readTokenFile) ?? null;
-  if (readToken !== null && token === null) {
-    problems.push(problem(
-      values,
-      readTokenFile,
-      `${
-        describeSetting(values, readTokenFile)
-      }, but api.token_file is not set; set it too`,
-    ));
+      earlier,
+      later,
+      "; allowed: a port of its own for each",
+      values.isDefault(later) ? earlier : later,
+    );
   }
-  const bridge =
-    resolvedValueOf<HostPort | null>(values, BRIDGE_SETTINGS.listen) ??
-      null;
-  if (bridge !== null && token === null) {
-    problems.push(problem(
-      values,
-      BRIDGE_SETTINGS.listen,
-      `${
-        describeSetting(values, BRIDGE_SETTINGS.listen)
-      }, but api.token_file is not set, whose token is the password there; set it too`,
-    ));
-  }
-  if (readToken !== null && readToken === token) {
-    problems.push(problem(
-      values,
-      readTokenFile,
-      `${
-        describeSetting(values, readTokenFile)
-      }, the same as api.token_file; ` +
-        "allowed: a file of its own, or the read token would allow changes too",
-    ));
-  }
-  return problems;
 }
 
-/** The SQL listener has no TLS, so an administrator's traffic must stay on loopback. */
-function checkBridge(values: ResolvedValues): ConfigProblem[] {
-  const { listen } = BRIDGE_SETTINGS;
-  const address = resolvedValueOf<HostPort | null>(values, listen) ?? null;
-  if (address === null || isLoopback(address.host)) return [];
-  return [problem(
-    values,
+function checkApi(values: SettingValues): void {
+  const {
     listen,
-    `${
-      describeSetting(values, listen)
-    }, which other machines reach, and there is no TLS; allowed: an address ` +
-      "of loopback, which others reach through a tunnel such as that of ssh",
-  )];
-}
-
-function checkPeerTls(values: ResolvedValues): ConfigProblem[] {
-  const { tlsCert, tlsCa, tlsCaKey, tlsOptional } = RAFT_SETTINGS;
-  const problems = [
-    ...checkTlsFiles(values, RAFT_SETTINGS),
-    ...checkDependency(values, tlsCaKey, tlsCa),
-  ];
-  const isAlone = resolvedValueOf(values, tlsOptional) === true &&
-    resolvedValueOf(values, tlsCert) === null;
-  if (!isAlone || problems.length > 0) return problems;
-  return [problem(
-    values,
-    tlsOptional,
-    `${
-      describeSetting(values, tlsOptional)
-    }, but raft.tls_cert is not set; set tls_cert, tls_key and tls_ca too, or leave it out`,
-  )];
-}
-
-/** Without this, a port that should have TLS would silently have none. */
-function checkAutoTls(values: ResolvedValues): ConfigProblem[] {
-  return [API_SETTINGS, POSTGRESQL_SETTINGS].filter(({ autoTls, tlsCert }) =>
-    resolvedValueOf(values, autoTls) === true &&
-    resolvedValueOf(values, tlsCert) === null &&
-    resolvedValueOf(values, RAFT_SETTINGS.tlsCert) === null
-  ).map(({ autoTls }) =>
-    problem(
+    trustLoopback,
+    tlsCert,
+    tlsKey,
+    tlsCa,
+    tlsVerifyClients,
+    tokenFile,
+    readTokenFile,
+  } = API_SETTINGS;
+  const isExposed = (address?: HostPort | null): boolean =>
+    !!address && !isLoopback(address.host);
+  // Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local.
+  if (values.get(trustLoopback) && isExposed(values.get(listen))) {
+    refusePair(
       values,
-      autoTls,
-      `${
-        describeSetting(values, autoTls)
-      }, but [raft] has no certificate; set raft.auto_tls too`,
-    )
+      trustLoopback,
+      listen,
+      ", which other machines reach; allowed: for trials on 127.0.0.1 only, so leave it out and use tokens",
+    );
+  }
+  const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
+    refuseAlone(values, tlsKey, tlsCert, "; set both or none");
+  if (!isHalf) {
+    [tlsCert, tlsCa].some((needed) =>
+      refuseAlone(values, tlsVerifyClients, needed, "; set it too")
+    );
+  }
+  refuseAlone(values, readTokenFile, tokenFile, "; set it too");
+  refuseAlone(
+    values,
+    BRIDGE_SETTINGS.listen,
+    tokenFile,
+    ", whose token is the password there; set it too",
   );
-}
-
-function checkServerTls(values: ResolvedValues): ConfigProblem[] {
-  return checkTlsFiles(values, POSTGRESQL_SETTINGS);
+  if (
+    values.get(tokenFile) && values.get(tokenFile) === values.get(readTokenFile)
+  ) {
+    values.refuseValue(
+      readTokenFile,
+      ", the same as api.token_file; allowed: a file of its own, or the read token would allow changes too",
+    );
+  }
+  // The SQL listener has no TLS, so an administrator's traffic must stay on loopback.
+  if (isExposed(values.get(BRIDGE_SETTINGS.listen))) {
+    values.refuseValue(
+      BRIDGE_SETTINGS.listen,
+      ", which other machines reach, and there is no TLS; allowed: an address " +
+        "of loopback, which others reach through a tunnel such as that of ssh",
+    );
+  }
 }
 
 function checkTlsFiles(
-  values: ResolvedValues,
-  { tlsCert, tlsKey, tlsCa }:
-    | typeof RAFT_SETTINGS
-    | typeof POSTGRESQL_SETTINGS,
-): ConfigProblem[] {
+  values: SettingValues,
+  { tlsCert, tlsKey, tlsCa }: typeof RAFT_SETTINGS | typeof POSTGRESQL_SETTINGS,
+): void {
   const rows = [tlsCert, tlsKey, tlsCa];
-  const given = rows.find((row) =>
-    (resolvedValueOf(values, row) ?? null) !== null
-  );
-  const missing = rows.filter((row) => resolvedValueOf(values, row) === null);
-  if (given === undefined || missing.length === 0) return [];
-  const names = missing.map((row) => settingOf(row).name).join(" and ");
-  return [problem(
-    values,
-    given,
-    `${
-      describeSetting(values, given)
-    }, but ${names} is not set; set all three or none`,
-  )];
+  const given = rows.find((row) => values.get(row));
+  const missing = rows.filter((row) => values.get(row) === null).map(
+    settingName,
+  ).join(" and ");
+  if (given && missing) {
+    values.refuseValue(
+      given,
+      `, but ${missing} is not set; set all three or none`,
+    );
+  }
 }
 
-function checkFirstUser(values: ResolvedValues): ConfigProblem[] {
-  const { firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  if ((resolvedValueOf(values, firstUserPasswordFile) ?? null) === null) {
-    return [];
+function checkTls(values: SettingValues): void {
+  const raft = RAFT_SETTINGS;
+  const errorsBefore = values.errors.length;
+  checkTlsFiles(values, raft);
+  refuseAlone(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
+  if (values.errors.length === errorsBefore) {
+    refuseAlone(
+      values,
+      raft.tlsOptional,
+      raft.tlsCert,
+      "; set tls_cert, tls_key and tls_ca too, or leave it out",
+    );
   }
-  if (resolvedValueOf(values, firstUser) !== null) return [];
-  return [problem(
+  checkTlsFiles(values, POSTGRESQL_SETTINGS);
+  // Without this, a port that should have TLS would silently have none.
+  for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    if (
+      values.get(autoTls) && values.get(tlsCert) === null &&
+      values.get(raft.tlsCert) === null
+    ) {
+      values.refuseValue(
+        autoTls,
+        ", but [raft] has no certificate; set raft.auto_tls too",
+      );
+    }
+  }
+}
+
+function checkPostgres(values: SettingValues): void {
+  const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
+  refuseAlone(
     values,
     firstUserPasswordFile,
-    `${
-      describeSetting(values, firstUserPasswordFile)
-    }, but postgresql.first_user is not set; set it too, or neither`,
-  )];
-}
-
-function checkDirectories(values: ResolvedValues): ConfigProblem[] {
-  const node = resolvedValueOf(values, NODE_SETTINGS.dataDir);
-  const postgresql = resolvedValueOf(values, POSTGRESQL_SETTINGS.dataDir);
-  if (node === undefined || postgresql === undefined) return [];
-  const inside = `${node}/`.startsWith(
-    postgresql === "/" ? "/" : `${postgresql}/`,
+    firstUser,
+    "; set it too, or neither",
   );
-  if (!inside) return [];
-  return [problem(
-    values,
-    POSTGRESQL_SETTINGS.dataDir,
-    `${describeSetting(values, POSTGRESQL_SETTINGS.dataDir)} and ${
-      describeSetting(values, NODE_SETTINGS.dataDir)
-    }; ` +
-      "allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
-  )];
-}
-
-/** Without PostgreSQL, the postgresql, router and bridge settings have no effect and are not checked. */
-function relevantValues(values: ResolvedValues): ResolvedValues {
-  if (resolvedValueOf(values, POSTGRESQL_SETTINGS.managed) !== false) {
-    return values;
+  const node = values.get(NODE_SETTINGS.dataDir);
+  const postgres = values.get(dataDir)?.replace(/\/?$/, "/");
+  if (node && postgres && `${node}/`.startsWith(postgres)) {
+    refusePair(
+      values,
+      dataDir,
+      NODE_SETTINGS.dataDir,
+      "; allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
+    );
   }
-  const ignored = new Set<SettingDefinition<unknown>>([
-    ...Object.values(POSTGRESQL_SETTINGS),
-    ...Object.values(ROUTER_SETTINGS),
-    ...Object.values(BRIDGE_SETTINGS),
-  ]);
-  return new Map([...values].filter(([row]) => !ignored.has(row)));
 }
 
-/**
- * Checks the constraints between settings.
- *
- * @param all The valid values. Checks that need an invalid one are skipped.
- * @returns The conflicts.
- */
-export function crossCheckSettings(all: ResolvedValues): ConfigProblem[] {
-  const values = relevantValues(all);
-  return [
+/** Checks the constraints between settings. A setting that is wrong by itself is skipped. */
+export function crossCheckSettings(values: SettingValues): void {
+  const checks = [
     checkTimes,
     checkFormation,
     checkOwnMember,
-    checkMemberAddresses,
     checkAdvertised,
     checkSecret,
     checkPorts,
-    checkApiFiles,
-    checkBridge,
-    checkPeerTls,
-    checkServerTls,
-    checkAutoTls,
-    checkFirstUser,
-    checkDirectories,
-  ].flatMap((check) => check(values));
+    checkApi,
+    checkTls,
+    checkPostgres,
+  ];
+  for (const check of checks) check(values);
 }

@@ -5,7 +5,7 @@ import {
   TEST_FILE,
 } from "../../../tests/kits/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
-import { formatConfigProblem } from "./origin.ts";
+import { formatConfigProblem } from "./sources.ts";
 
 const EVERYTHING_WRONG = `raft_node_id = 0
 [node]

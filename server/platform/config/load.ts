@@ -4,28 +4,13 @@ import {
   invariant,
   isLoopback,
   isUnspecified,
+  present,
 } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
-import { type ConfigFileReader, readFileLayer } from "./ini.ts";
-import {
-  buildConfig,
-  type FreeValues,
-  type NodeConfig,
-} from "./node_config.ts";
-import {
-  compareConfigProblems,
-  type ConfigProblem,
-  formatConfigProblem,
-  formatOrigin,
-  type SettingOrigin,
-} from "./origin.ts";
-import {
-  KNOWN_SETTINGS,
-  type KnownSetting,
-  settingOf,
-} from "./setting_names.ts";
+import { buildConfig, type NodeConfig } from "./node_config.ts";
+import { KNOWN_SETTINGS, settingName } from "./setting_names.ts";
 import {
   API_SETTINGS,
   CLUSTER_SETTINGS,
@@ -33,23 +18,20 @@ import {
   RAFT_SETTINGS,
 } from "./settings.ts";
 import {
-  collectRawSettings,
   CONFIG_FILE_VARIABLE,
+  type ConfigFileReader,
+  type ConfigProblem,
   type Environment,
-  type RawSettings,
-  readArguments,
-  readEnvironment,
-  resolveAllSettings,
-  type ResolveContext,
-  resolvedValueOf,
-  type ResolvedValues,
-  resolveValue,
-  type SettingFallback,
+  formatConfigProblem,
+  formatOrigin,
+  readEnvironmentLayer,
+  readFileLayer,
+  readFlagLayer,
+  type SettingOrigin,
 } from "./sources.ts";
 import type { SettingDefinition } from "./value_types.ts";
+import { SettingValues } from "./values.ts";
 
-/** The configuration file to use, if it exists, when no other is named. */
-export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 /** The `[postgresql]` settings that also apply to a witness. */
 const WITNESS_SETTINGS = ["postgresql.managed", "postgresql.os_user"];
 const READ_WRITE_PORT = 7432;
@@ -57,23 +39,17 @@ const READ_ONLY_PORT = 7433;
 
 /** The directory in `data_dir` that holds the files of `auto_tls`. */
 export const AUTO_TLS_DIRECTORY = "tls";
+/** The files in it, by their settings. */
+export const AUTO_TLS_FILES = {
+  tlsCert: "node.crt",
+  tlsKey: "node.key",
+  tlsCa: "ca.crt",
+  tlsCaKey: "ca.key",
+} as const;
 const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 
-/** Options of {@linkcode loadConfiguration}. */
-interface LoadConfigOptions {
-  /** The arguments after the command, without flags of the command itself (`--check`, `--help`). */
-  readonly args: readonly string[];
-  /** The environment variables. */
-  readonly env: Environment;
-  /** How files are read. */
-  readonly readFile: ConfigFileReader;
-  /**
-   * The file to use, if it exists, when no other is named.
-   *
-   * @default {DEFAULT_CONFIG_FILE}
-   */
-  readonly defaultFile?: string;
-}
+/** Problems are listed by origin, and those of the file by line. */
+const ORIGIN_ORDER = ["file", "environment", "flag", "default"];
 
 /** A configuration, or all of its errors. */
 export type LoadConfigResult =
@@ -90,73 +66,64 @@ export type LoadConfigResult =
     readonly warnings: readonly ConfigProblem[];
   };
 
-async function fileExists(
-  path: string,
-  readFile: ConfigFileReader,
-): Promise<boolean> {
-  try {
-    return await readFile(path) !== null;
-  } catch {
-    // The file exists but is unreadable. The code that needs it gives a better error.
-    return true;
+function compareProblems(
+  { origin: a }: ConfigProblem,
+  { origin: b }: ConfigProblem,
+): number {
+  if (a?.kind === "file" && b?.kind === "file") return a.line - b.line;
+  return ORIGIN_ORDER.indexOf(a?.kind ?? "default") -
+    ORIGIN_ORDER.indexOf(b?.kind ?? "default");
+}
+
+/** Reads the configuration of a node: flags over environment over file over defaults. */
+export async function loadConfiguration({ args, env, readFile, defaultFile }: {
+  /** The arguments after the command, without flags of the command itself. */
+  readonly args: readonly string[];
+  readonly env: Environment;
+  readonly readFile: ConfigFileReader;
+  readonly defaultFile?: string;
+}): Promise<LoadConfigResult> {
+  const flags = readFlagLayer(args);
+  const file = await readFileLayer(
+    flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null),
+    readFile,
+    defaultFile,
+  );
+  const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
+  for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
+    if (row.derived !== undefined) continue;
+    // An unreadable file counts as present. The code that needs it gives a better error.
+    const isAbsent = row.defaultIfThere && row.default &&
+      await readFile(row.default).catch(() => "") === null;
+    if (values.resolve(row, isAbsent ? "" : row.default)) continue;
+    values.refuse(
+      null,
+      `${name} is not set and has no default; set ${row.key} in [${section}], ${flag} or ${variable}; allowed: ${row.type.allowed}`,
+    );
   }
-}
-
-/** Finds the settings whose default names an optional file that is missing. */
-async function absentDefaults(
-  readFile: ConfigFileReader,
-): Promise<ReadonlySet<KnownSetting>> {
-  const absent = new Set<KnownSetting>();
-  for (const setting of KNOWN_SETTINGS) {
-    const { defaultIfThere, default: path } = setting.row;
-    if (defaultIfThere !== true || path === undefined) continue;
-    if (!await fileExists(path, readFile)) absent.add(setting);
+  deriveDefaults(values);
+  deriveTls(values);
+  const config = buildConfig(values);
+  const sources = sourcesOf(values);
+  if (config.postgresql.managed === false) ignorePostgres(values, sources);
+  crossCheckSettings(values);
+  const warnings = values.warnings.sort(compareProblems);
+  if (values.errors.length > 0) {
+    return { ok: false, errors: values.errors.sort(compareProblems), warnings };
   }
-  return absent;
+  for (const { name } of KNOWN_SETTINGS) {
+    invariant(sources.has(name), `${name} has a value`);
+  }
+  return { ok: true, config, sources, warnings };
 }
 
-function freeValues(given: RawSettings): FreeValues {
-  const parameters = [...given.free.get("postgresql.parameters") ?? []];
-  const hba = [...given.free.get("postgresql.hba") ?? []];
-  return {
-    parameters: new Map(parameters.map(([key, { text }]) => [key, text])),
-    hba: hba.map(([name, { text }]) => ({ name, rule: text })),
-  };
-}
-
-/** One warning for all settings that are ignored because PostgreSQL is not managed. */
-function ignoredSettingsWarning(
-  values: ResolvedValues,
-  sources: ReadonlyMap<string, SettingOrigin>,
-): ConfigProblem[] {
-  if (resolvedValueOf(values, POSTGRESQL_SETTINGS.managed) !== false) return [];
-  const ignored = [...sources].flatMap(([name, origin]) => {
-    const isIgnored = /^(postgresql|router)\./.test(name) &&
-      !WITNESS_SETTINGS.includes(name);
-    return isIgnored && origin.kind !== "default"
-      ? [`${name} (${formatOrigin(origin)})`]
-      : [];
-  });
-  if (ignored.length === 0) return [];
-  return [{
-    origin: values.get(POSTGRESQL_SETTINGS.managed)?.origin ?? null,
-    message:
-      `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${
-        ignored.join(", ")
-      }`,
-  }];
-}
-
-function sourcesOf(
-  given: RawSettings,
-  values: ResolvedValues,
-): Map<string, SettingOrigin> {
+function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
   const sources = new Map<string, SettingOrigin>();
   for (const { name, row } of KNOWN_SETTINGS) {
-    const origin = values.get(row)?.origin;
-    if (origin !== undefined) sources.set(name, origin);
+    const origin = values.origin(row);
+    if (origin) sources.set(name, origin);
   }
-  for (const [section, entries] of given.free) {
+  for (const [section, entries] of Object.entries(values.free)) {
     for (const [key, { origin }] of entries) {
       sources.set(`${section}.${key}`, origin);
     }
@@ -164,287 +131,150 @@ function sourcesOf(
   return sources;
 }
 
-/**
- * Reads the configuration of a node: flags over environment over file over defaults.
- *
- * @param options The sources.
- * @returns The configuration with the source of every value, or all errors at once.
- *
- * @example Usage
- * ```ts
- * import { loadConfiguration } from "./load.ts";
- *
- * const result = await loadConfiguration({
- *   args: ["--node-id", "1", "--raft-listen", "127.0.0.1:7400"],
- *   env: { PGRAFT_CLUSTER_MEMBERS: "1@127.0.0.1:7400" },
- *   readFile: () => Promise.resolve(null),
- * });
- * if (!result.ok) throw new Error("This is all that a node alone needs");
- * if (result.config.raft.electionTimeoutMs !== 1000) throw new Error("The default is 1 s");
- * ```
- */
-export async function loadConfiguration(
-  options: LoadConfigOptions,
-): Promise<LoadConfigResult> {
-  const { args, env, readFile, defaultFile = DEFAULT_CONFIG_FILE } = options;
-  const flags = readArguments(args);
-  const path = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
-  const file = await readFileLayer({
-    path,
-    defaultPath: defaultFile,
-    readFile,
-  });
-  const given = collectRawSettings([file, readEnvironment(env), flags]);
-  const context: ResolveContext = {
-    given: given.settings,
-    values: new Map(),
-    errors: [...given.errors],
-  };
-  const absent = await absentDefaults(readFile);
-  resolveAllSettings(
-    context,
-    (setting) => absent.has(setting) ? "" : setting.row.default,
-  );
-  resolveDerivedValues(
-    context,
-    given.free.get("postgresql.parameters")?.has("ssl") ?? false,
-  );
-  const errors = [...context.errors, ...crossCheckSettings(context.values)];
-  const sources = sourcesOf(given, context.values);
-  const warnings = [
-    ...given.warnings,
-    ...ignoredSettingsWarning(context.values, sources),
-  ];
-  warnings.sort(compareConfigProblems);
-  if (errors.length > 0) {
-    return { ok: false, errors: errors.sort(compareConfigProblems), warnings };
-  }
-  for (const { name, row } of KNOWN_SETTINGS) {
-    invariant(context.values.has(row), `${name} has a value`);
-  }
-  const config = buildConfig(context.values, freeValues(given));
-  return { ok: true, config, sources, warnings };
-}
-
-/** The files in it, by their settings. */
-export const AUTO_TLS_FILES = {
-  tlsCert: "node.crt",
-  tlsKey: "node.key",
-  tlsCa: "ca.crt",
-  tlsCaKey: "ca.key",
-} as const;
-
-function derive(
-  context: ResolveContext,
-  row: SettingDefinition<unknown>,
-  fallback: SettingFallback | null,
+/** Without PostgreSQL, its settings and those of router and bridge get one warning, and are not cross-checked. */
+function ignorePostgres(
+  values: SettingValues,
+  sources: ReadonlyMap<string, SettingOrigin>,
 ): void {
-  resolveValue(context, settingOf(row), fallback);
+  const ignored = [...sources].filter(([name, { kind }]) =>
+    /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name) &&
+    kind !== "default"
+  ).map(([name, origin]) => `${name} (${formatOrigin(origin)})`).join(", ");
+  if (ignored) {
+    values.warnings.push({
+      origin: values.origin(POSTGRESQL_SETTINGS.managed),
+      message:
+        `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${ignored}`,
+    });
+  }
+  for (const { section, row } of KNOWN_SETTINGS) {
+    if (["postgresql", "router", "bridge"].includes(section)) {
+      values.forget(row);
+    }
+  }
 }
 
-function nameOfNode(context: ResolveContext): SettingFallback | null {
-  const id = resolvedValueOf(context.values, NODE_SETTINGS.id);
-  return id === undefined ? null : { text: `node${id}`, from: "node.id" };
-}
-
-function inDataDir(
-  context: ResolveContext,
+function deriveInDataDir(
+  values: SettingValues,
+  row: SettingDefinition<unknown>,
   name: string,
-): SettingFallback | null {
-  const directory = resolvedValueOf(context.values, NODE_SETTINGS.dataDir);
-  if (directory === undefined) return null;
-  const parent = directory === "/" ? "" : directory;
-  return { text: `${parent}/${name}`, from: "node.data_dir" };
-}
-
-function raftAddress(context: ResolveContext): SettingFallback | null {
-  const id = resolvedValueOf(context.values, NODE_SETTINGS.id);
-  const members = resolvedValueOf(context.values, CLUSTER_SETTINGS.members) ??
-    [];
-  const own = members.find((member) => member.id === id);
-  if (own !== undefined) {
-    return { text: formatHostPort(own.address), from: "cluster.members" };
-  }
-  const listen = resolvedValueOf(context.values, RAFT_SETTINGS.listen);
-  return listen === undefined
-    ? null
-    : { text: formatHostPort(listen), from: "raft.listen" };
-}
-
-/** Peers cannot connect to a wildcard address, so the node's Raft host replaces it. */
-function advertisedAddress(
-  context: ResolveContext,
-  listenRow: SettingDefinition<HostPort>,
-): SettingFallback | null {
-  const listen = resolvedValueOf(context.values, listenRow);
-  if (listen === undefined) return null;
-  const { name } = settingOf(listenRow);
-  const raft = resolvedValueOf(context.values, RAFT_SETTINGS.advertise);
-  if (!isUnspecified(listen.host) || raft === undefined) {
-    return { text: formatHostPort(listen), from: name };
-  }
-  const address = { host: raft.host, port: listen.port };
-  return { text: formatHostPort(address), from: `raft.advertise and ${name}` };
-}
-
-/** The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too. */
-function routerAddress(
-  context: ResolveContext,
-  port: number,
-): SettingFallback | null {
-  const listen = resolvedValueOf(context.values, POSTGRESQL_SETTINGS.listen);
-  if (listen === undefined) return null;
-  const text = formatHostPort({ host: listen.host, port });
-  return { text, from: "postgresql.listen" };
-}
-
-function isUnset(
-  { values }: ResolveContext,
-  row: SettingDefinition<unknown>,
-): boolean {
-  return values.get(row)?.origin.kind === "default";
-}
-
-function wantsAutoTls(
-  context: ResolveContext,
-  { autoTls, tlsCert }: Pick<typeof RAFT_SETTINGS, "autoTls" | "tlsCert">,
-): boolean {
-  return resolvedValueOf(context.values, autoTls) === true &&
-    isUnset(context, tlsCert);
-}
-
-function resolveTls(context: ResolveContext, hasOwnSsl: boolean): void {
-  const { values } = context;
-  const host = resolvedValueOf(values, RAFT_SETTINGS.advertise)?.host;
-  const isReached = host !== undefined && !isLoopback(host);
-  derive(context, RAFT_SETTINGS.autoTls, {
-    text: String(isReached),
-    from: "raft.advertise",
-  });
-  if (wantsAutoTls(context, RAFT_SETTINGS)) {
-    for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
-      if (!isUnset(context, RAFT_SETTINGS[name])) continue;
-      const file = `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`;
-      derive(context, RAFT_SETTINGS[name], inDataDir(context, file));
-    }
-  }
-  const isOn = !hasOwnSsl &&
-    resolvedValueOf(values, RAFT_SETTINGS.autoTls) === true &&
-    resolvedValueOf(values, RAFT_SETTINGS.tlsCert) !== null;
-  derive(context, POSTGRESQL_SETTINGS.autoTls, {
-    text: String(isOn),
-    from: "raft.auto_tls",
-  });
-  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
-    if (!wantsAutoTls(context, section)) continue;
-    for (const name of SHARED_TLS) {
-      if (!isUnset(context, section[name])) continue;
-      const text = resolvedValueOf(values, RAFT_SETTINGS[name]) ?? "";
-      derive(context, section[name], {
-        text,
-        from: settingOf(RAFT_SETTINGS[name]).name,
-      });
-    }
-  }
-}
-
-/**
- * Resolves the path of the API socket, which defaults to the data directory.
- *
- * @param context The context; the value is added to it.
- */
-function resolveApiSocket(context: ResolveContext): void {
-  derive(context, API_SETTINGS.socket, inDataDir(context, "api.sock"));
-}
-
-/**
- * Resolves the settings whose defaults depend on other settings.
- *
- * @param context The context; values and errors are added to it.
- * @param hasOwnSsl Whether the operator sets PostgreSQL's parameter `ssl`.
- */
-function resolveDerivedValues(
-  context: ResolveContext,
-  hasOwnSsl: boolean,
 ): void {
-  derive(context, NODE_SETTINGS.name, nameOfNode(context));
-  derive(
-    context,
-    POSTGRESQL_SETTINGS.dataDir,
-    inDataDir(context, "pg"),
+  values.resolve(
+    row,
+    values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`),
+    "node.data_dir",
   );
-  resolveApiSocket(context);
-  derive(context, RAFT_SETTINGS.advertise, raftAddress(context));
-  derive(
-    context,
-    API_SETTINGS.advertise,
-    advertisedAddress(context, API_SETTINGS.listen),
-  );
-  derive(
-    context,
-    POSTGRESQL_SETTINGS.advertise,
-    advertisedAddress(context, POSTGRESQL_SETTINGS.listen),
-  );
-  derive(
-    context,
-    ROUTER_SETTINGS.readWrite,
-    routerAddress(context, READ_WRITE_PORT),
-  );
-  derive(
-    context,
-    ROUTER_SETTINGS.readOnly,
-    routerAddress(context, READ_ONLY_PORT),
-  );
-  resolveTls(context, hasOwnSsl);
 }
 
-/** Where to look for the socket of the node on this machine. */
-interface ApiSocketOptions {
-  /** The node's configuration file; null for the default file. */
-  readonly file: string | null;
-  readonly env: Environment;
-  readonly readFile: ConfigFileReader;
+/** Resolves the settings whose defaults depend on other settings. */
+function deriveDefaults(values: SettingValues): void {
+  const deriveAddress = (
+    row: SettingDefinition<unknown>,
+    address: HostPort | undefined,
+    from: string,
+  ): boolean => values.resolve(row, address && formatHostPort(address), from);
+  const id = values.get(NODE_SETTINGS.id);
+  values.resolve(
+    NODE_SETTINGS.name,
+    id === undefined ? id : `node${id}`,
+    "node.id",
+  );
+  deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
+  deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+
+  const own = values.get(CLUSTER_SETTINGS.members)?.find((member) =>
+    member.id === id
+  );
+  if (own) {
+    deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
+  } else {deriveAddress(
+      RAFT_SETTINGS.advertise,
+      values.get(RAFT_SETTINGS.listen),
+      "raft.listen",
+    );}
+  const raft = values.get(RAFT_SETTINGS.advertise);
+  for (const { listen, advertise } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    const address = values.get(listen);
+    // Peers cannot connect to a wildcard address, so the node's Raft host replaces it.
+    if (address && raft && isUnspecified(address.host)) {
+      deriveAddress(
+        advertise,
+        { ...address, host: raft.host },
+        `raft.advertise and ${settingName(listen)}`,
+      );
+    } else deriveAddress(advertise, address, settingName(listen));
+  }
+
+  // The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too.
+  const postgres = values.get(POSTGRESQL_SETTINGS.listen);
+  deriveAddress(
+    ROUTER_SETTINGS.readWrite,
+    postgres && { ...postgres, port: READ_WRITE_PORT },
+    "postgresql.listen",
+  );
+  deriveAddress(
+    ROUTER_SETTINGS.readOnly,
+    postgres && { ...postgres, port: READ_ONLY_PORT },
+    "postgresql.listen",
+  );
+}
+
+function deriveTls(values: SettingValues): void {
+  const raft = RAFT_SETTINGS;
+  const isAutomatic = (
+    { autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">,
+  ): boolean => values.get(autoTls) === true && values.isDefault(tlsCert);
+  const host = values.get(raft.advertise)?.host;
+  values.resolve(
+    raft.autoTls,
+    String(host !== undefined && !isLoopback(host)),
+    "raft.advertise",
+  );
+  if (isAutomatic(raft)) {
+    for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
+      if (values.isDefault(raft[name])) {
+        deriveInDataDir(
+          values,
+          raft[name],
+          `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`,
+        );
+      }
+    }
+  }
+  const isOn = !values.free["postgresql.parameters"].has("ssl") &&
+    values.get(raft.autoTls) === true &&
+    values.get(raft.tlsCert) !== null;
+  values.resolve(POSTGRESQL_SETTINGS.autoTls, String(isOn), "raft.auto_tls");
+  for (
+    const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)
+  ) {
+    for (const name of SHARED_TLS) {
+      if (values.isDefault(section[name])) {
+        values.resolve(
+          section[name],
+          values.get(raft[name]) ?? "",
+          settingName(raft[name]),
+        );
+      }
+    }
+  }
 }
 
 /**
- * Finds the API's Unix socket in the node's configuration. Other settings are not validated, because the node may get
- * them from flags.
- *
- * @param options The configuration.
- * @returns The socket's path.
- * @throws {Error} If the configuration is unreadable or the socket path is invalid.
- *
- * @example Usage
- * ```ts
- * import { findApiSocket } from "./load.ts";
- *
- * const readFile = () => Promise.resolve("[node]\ndata_dir = /srv/pgraft\n");
- * const path = await findApiSocket({ file: "a.conf", env: {}, readFile });
- * if (path !== "/srv/pgraft/api.sock") throw new Error(`It is ${path}`);
- * ```
+ * Finds the API's Unix socket in a node's file; null for the default file. Other settings are not validated, because
+ * the node may get them from flags.
  */
 export async function findApiSocket(
-  { file, env, readFile }: ApiSocketOptions,
+  file: string | null,
+  env: Environment,
+  readFile: ConfigFileReader,
 ): Promise<string> {
-  const layer = await readFileLayer({
-    path: file,
-    defaultPath: DEFAULT_CONFIG_FILE,
-    readFile,
-  });
-  const given = collectRawSettings([layer, readEnvironment(env)]);
-  const context: ResolveContext = {
-    given: given.settings,
-    values: new Map(),
-    errors: [],
-  };
-  const { dataDir } = NODE_SETTINGS;
-  const text = dataDir.default ?? "";
-  resolveValue(context, settingOf(dataDir), { text, from: null });
-  resolveApiSocket(context);
-  const path = resolvedValueOf(context.values, API_SETTINGS.socket);
-  const wrong = [...layer.errors, ...context.errors][0];
-  if (path !== undefined && wrong === undefined) return path;
-  throw new Error(
-    wrong === undefined ? "There is no api.socket" : formatConfigProblem(wrong),
-  );
+  const layer = await readFileLayer(file, readFile);
+  const values = new SettingValues([layer, readEnvironmentLayer(env)]);
+  const others = values.errors.length;
+  values.resolve(NODE_SETTINGS.dataDir, NODE_SETTINGS.dataDir.default);
+  deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+  const wrong = layer.errors?.[0] ?? values.errors[others];
+  if (wrong) throw new Error(formatConfigProblem(wrong));
+  return present(values.get(API_SETTINGS.socket), "api.socket");
 }

@@ -8,7 +8,7 @@ import {
   TEST_FILE,
 } from "../../../tests/kits/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
-import { formatOrigin } from "./origin.ts";
+import { formatOrigin } from "./sources.ts";
 
 const SAMPLE = `
 [node]

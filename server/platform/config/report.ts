@@ -2,119 +2,93 @@ import { quoteIniValue } from "./ini.ts";
 import { type LoadConfigResult, loadConfiguration } from "./load.ts";
 import { configValue, type NodeConfig } from "./node_config.ts";
 import {
-  formatConfigProblem,
-  formatOrigin,
-  type SettingOrigin,
-} from "./origin.ts";
-import {
   FREE_SECTIONS,
+  type FreeSection,
   KNOWN_SETTINGS,
   type KnownSetting,
   lookUpSettingName,
 } from "./setting_names.ts";
-import { CONFIG_SECTIONS } from "./settings.ts";
-import { readArguments } from "./sources.ts";
+import { formatConfigProblem, formatOrigin, readFlagLayer } from "./sources.ts";
 
 const ASSIGNMENT_WIDTH = 48;
 const HELP_INDENT = "        ";
 
+const SECTIONS = Map.groupBy(KNOWN_SETTINGS, ({ section }) => section);
 const SECRET_NAME = /passphrase|secret|token|(^|[_.])password$/i;
 const SECRET_VALUE = /passw(or)?d\s*=/i;
 
-interface ReportLine {
-  readonly key: string;
-  readonly value: string;
-  readonly origin: SettingOrigin | undefined;
-}
-
-function reportLine({ key, value, origin }: ReportLine): string {
-  const assignment = `${key} = ${quoteIniValue(value)}`.trimEnd();
-  const source = origin === undefined ? "default" : formatOrigin(origin);
-  return `${assignment.padEnd(ASSIGNMENT_WIDTH)} ; ${source}`;
-}
-
-/** A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password. */
-function freeLine(line: ReportLine): string {
-  if (!SECRET_NAME.test(line.key) && !SECRET_VALUE.test(line.value)) {
-    return reportLine(line);
-  }
-  const source = line.origin === undefined
-    ? "default"
-    : formatOrigin(line.origin);
-  return `${
-    `; ${line.key} is set and not shown`.padEnd(ASSIGNMENT_WIDTH)
-  } ; ${source}`;
-}
-
 /** The entries of a section with arbitrary keys, verbatim. */
 function freeEntries(
-  config: NodeConfig,
-  section: typeof FREE_SECTIONS[number]["name"],
-): readonly (readonly [string, string])[] {
+  { postgresql }: NodeConfig,
+  section: FreeSection["name"],
+): ReadonlyMap<string, string> {
   return section === "postgresql.parameters"
-    ? [...config.postgresql.parameters]
-    : config.postgresql.hba.map(({ name, rule }) => [name, rule] as const);
+    ? postgresql.parameters
+    : new Map(postgresql.hba.map(({ name, rule }) => [name, rule]));
 }
 
-function settingsOf(section: string): readonly KnownSetting[] {
-  return KNOWN_SETTINGS.filter((setting) => setting.section === section);
+/** The texts of a configuration by section and key, in the order of the file. */
+function* textsOf(
+  config: NodeConfig,
+): Generator<{ section: string; key: string; text: string; isFree?: true }> {
+  for (const [section, settings] of SECTIONS) {
+    for (const { property, row } of settings) {
+      yield {
+        section,
+        key: row.key,
+        text: row.type.format(configValue(config, section, property)),
+      };
+    }
+    for (const { name } of section === "postgresql" ? FREE_SECTIONS : []) {
+      for (const [key, text] of freeEntries(config, name)) {
+        yield { section: name, key, text, isFree: true };
+      }
+    }
+  }
 }
 
-function sectionReport(
-  result: LoadConfigResult & { readonly ok: true },
-  section: string,
+/** Puts the title of each section above its lines. */
+function underTitles(
+  rows: readonly { readonly section: string; readonly line: string }[],
 ): string[] {
-  const lines = settingsOf(section).map(({ name, property, row, section }) => {
-    const value = row.type.format(
-      configValue(result.config, section, property),
-    );
-    return reportLine({
-      key: row.key,
-      value,
-      origin: result.sources.get(name),
-    });
-  });
-  return [`[${section}]`, ...lines];
-}
-
-function freeReport(
-  result: LoadConfigResult & { readonly ok: true },
-): string[] {
-  return FREE_SECTIONS.flatMap(({ name }) => {
-    const entries = freeEntries(result.config, name);
-    if (entries.length === 0) return [];
-    const lines = entries.map(([key, value]) =>
-      freeLine({ key, value, origin: result.sources.get(`${name}.${key}`) })
-    );
-    return [`[${name}]`, ...lines];
-  });
+  return [...Map.groupBy(rows, ({ section }) => section)].map((
+    [section, own],
+  ) => `[${section}]\n${own.map(({ line }) => line).join("")}`);
 }
 
 /**
  * Formats the output of `pgraft serve --check`: every value with its source, as a valid configuration file, or all
  * errors. For secrets only the paths are shown.
- *
- * @param result The result of loading the configuration.
- * @returns The text, with a line feed at its end.
  */
 export function formatCheckReport(result: LoadConfigResult): string {
   const warnings = result.warnings.map((warning) =>
-    `; warning: ${formatConfigProblem(warning)}`
-  );
+    `; warning: ${formatConfigProblem(warning)}\n`
+  ).join("");
   if (!result.ok) {
     const errors = result.errors.map((error) =>
-      `error: ${formatConfigProblem(error)}`
+      `error: ${formatConfigProblem(error)}\n`
     );
     const count = errors.length === 1 ? "1 error" : `${errors.length} errors`;
-    return [...errors, ...warnings, `; ${count} in the configuration`, ""].join(
-      "\n",
-    );
+    return `${errors.join("")}${warnings}; ${count} in the configuration\n`;
   }
-  const sections = Object.keys(CONFIG_SECTIONS).flatMap((section) => [
-    ...sectionReport(result, section),
-    ...(section === "postgresql" ? freeReport(result) : []),
-  ]);
-  return [...sections, ...warnings, ""].join("\n");
+  const rows = [...textsOf(result.config)].map(
+    ({ section, key, text, isFree }) => {
+      // A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password.
+      const isSecret = isFree &&
+        (SECRET_NAME.test(key) || SECRET_VALUE.test(text));
+      const shown = isSecret
+        ? `; ${key} is set and not shown`
+        : `${key} = ${quoteIniValue(text)}`.trimEnd();
+      const origin = result.sources.get(`${section}.${key}`);
+      return {
+        section,
+        line: `${shown.padEnd(ASSIGNMENT_WIDTH)} ; ${
+          origin ? formatOrigin(origin) : "default"
+        }\n`,
+      };
+    },
+  );
+  return underTitles(rows).join("") + warnings;
 }
 
 /** Says what a setting's default is, or that it is required. */
@@ -127,62 +101,47 @@ export function describeDefault({ row }: KnownSetting): string {
   }`;
 }
 
-function settingHelp(setting: KnownSetting): string[] {
-  const { row, flag, variable } = setting;
-  return [
-    `  ${flag} ${row.type.placeholder}`,
-    `${HELP_INDENT}${row.help}`,
-    `${HELP_INDENT}${describeDefault(setting)}; allowed: ${row.type.allowed}`,
-    `${HELP_INDENT}${row.key} in [${setting.section}], ${variable}`,
-  ];
-}
-
-/**
- * Writes the settings for the help of `pgraft serve`.
- *
- * @returns The text, with a line feed at its end.
- */
+/** Writes the settings for the help of `pgraft serve`. */
 export function settingsHelp(): string {
-  const sections = Object.keys(CONFIG_SECTIONS).flatMap((section) => [
-    `[${section}]`,
-    ...settingsOf(section).flatMap(settingHelp),
-    "",
-  ]);
-  const free = FREE_SECTIONS.flatMap(({ name, help }) => [
-    `[${name}]`,
-    `  --set ${name}.KEY=VALUE`,
-    `${HELP_INDENT}${help}`,
-    "",
-  ]);
-  return [...sections, ...free].join("\n");
+  const entry = (
+    section: string,
+    ...lines: string[]
+  ): { section: string; line: string } => ({
+    section,
+    line: `  ${lines.join(`\n${HELP_INDENT}`)}\n`,
+  });
+  return underTitles([
+    ...KNOWN_SETTINGS.map((setting) => {
+      const { section, row, flag, variable } = setting;
+      return entry(
+        section,
+        `${flag} ${row.type.placeholder}`,
+        row.help,
+        `${describeDefault(setting)}; allowed: ${row.type.allowed}`,
+        `${row.key} in [${section}], ${variable}`,
+      );
+    }),
+    ...FREE_SECTIONS.map(({ name, help }) =>
+      entry(name, `--set ${name}.KEY=VALUE`, help)
+    ),
+  ]).join("\n");
 }
 
-/**
- * Lists the settings that differ between two configurations. Returns names only, because values may be secret.
- *
- * @param before One configuration.
- * @param after The other.
- * @returns Names such as `log.level` and `postgresql.parameters.work_mem`.
- */
+/** Lists the settings that differ between two configurations. Returns names only, because values may be secret. */
 export function changedSettings(
   before: NodeConfig,
   after: NodeConfig,
 ): string[] {
-  const settings = KNOWN_SETTINGS.filter(({ section, property, row }) =>
-    row.type.format(configValue(before, section, property)) !==
-      row.type.format(configValue(after, section, property))
-  ).map(({ name }) => name);
-  return [
-    ...settings,
-    ...FREE_SECTIONS.flatMap(({ name }) => {
-      const [old, now] = [before, after].map((one) =>
-        new Map(freeEntries(one, name))
-      );
-      const keys = new Set([...old?.keys() ?? [], ...now?.keys() ?? []]);
-      return [...keys].filter((key) => old?.get(key) !== now?.get(key))
-        .map((key) => `${name}.${key}`);
-    }),
-  ];
+  const byName = (config: NodeConfig): Map<string, string> =>
+    new Map(
+      textsOf(config).map((
+        { section, key, text },
+      ) => [`${section}.${key}`, text]),
+    );
+  const [old, now] = [byName(before), byName(after)];
+  return [...new Set([...old.keys(), ...now.keys()])].filter((name) =>
+    old.get(name) !== now.get(name)
+  );
 }
 
 /** The texts of settings, by `section.key`. */
@@ -194,7 +153,7 @@ export type SettingTexts = Readonly<Record<string, string>>;
  * @throws {Error} If a flag is not a whole setting.
  */
 export function settingsOfFlags(args: readonly string[]): SettingTexts {
-  const { assignments, errors, configFile } = readArguments(args);
+  const { assignments, errors, configFile } = readFlagLayer(args);
   if (errors.length > 0) {
     throw new Error(errors.map(formatConfigProblem).join("; "));
   }
@@ -238,10 +197,7 @@ export function formatConfigFile(settings: SettingTexts): string {
       line: `${target.key} = ${quoteIniValue(text)}\n`,
     };
   });
-  return [...Map.groupBy([...known, ...free], ({ section }) => section)]
-    .map(([section, rows]) =>
-      `[${section}]\n${rows.map(({ line }) => line).join("")}`
-    ).join("\n");
+  return underTitles([...known, ...free]).join("\n");
 }
 
 /** Checks settings that are in no file yet. Opens no file. */

@@ -3,7 +3,6 @@ import {
   maxSuggestionDistance,
   present,
 } from "../../../base/mod.ts";
-import { IGNORED_KEYS } from "./ignored_keys.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 import type { SettingDefinition } from "./value_types.ts";
 
@@ -11,6 +10,189 @@ import type { SettingDefinition } from "./value_types.ts";
 export const VARIABLE_PREFIX = "PGRAFT_";
 /** An alias is suggested only if no canonical name is equally close. */
 const ALIAS_PENALTY = 0.5;
+
+/** Keys of the programs that pgraft replaces, by the reason why each "has no meaning here". */
+const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
+  "pgraft uses no shared memory of PostgreSQL": [
+    "postgresql_shmem_key",
+    "postgresql_shmem_size",
+  ],
+  "the members are those of cluster.members, later those of the Raft log": [
+    "cluster_size",
+    "cluster.max_nodes",
+    "replica_ports",
+    "dstore_port",
+    "cluster_bind_interface",
+    "pgraft.cluster_size",
+    "pgraft.enabled",
+    "pgraft.enable_auto_cluster_formation",
+    "pgraft.initial_cluster_state",
+    "pgraft.is_primary",
+  ],
+  "pgraft is no library in PostgreSQL and has no worker there": [
+    "pgraft.worker_enabled",
+    "pgraft.worker_interval",
+    "pgraft.go_library_path",
+  ],
+  "batches and queues of the replicated log have bounds of their own": [
+    "pgraft.batch_size",
+    "pgraft.max_batch_delay",
+    "pgraft.network_buffer_size",
+    "pgraft.max_connections_per_node",
+    "pgraft.connection_timeout",
+    "connection_pool_size",
+    "connection_timeout",
+    "query_timeout",
+  ],
+  "the log is cut by raft.snapshot_distance": [
+    "pgraft.max_log_entries",
+    "pgraft.compaction_interval",
+    "pgraft.compaction_threshold",
+    "pgraft.gc_interval",
+    "quota_backend_bytes",
+    "max_snapshots",
+    "max_wals",
+    "auto_compaction_retention",
+    "auto_compaction_mode",
+    "compaction_batch_limit",
+  ],
+  "failure detection follows raft.heartbeat_interval and raft.election_timeout":
+    [
+      "pgraft.health_period_ms",
+      "pgraft.health_verbose",
+      "monitor_interval_ms",
+      "health_check_timeout_ms",
+      "health_check_interval",
+      "health_check_retries",
+      "failover_timeout_ms",
+      "recovery_timeout_ms",
+    ],
+  "failover is on; pgraft ctl pause suspends it": [
+    "auto_failover_enabled",
+    "maintenance_mode_enabled",
+    "maintenance_drain_timeout_ms",
+    "maintenance_backup_before",
+  ],
+  "the synchronous standbys follow from the members and cluster.synchronous_mode":
+    [
+      "sync_standby_names",
+      "num_sync_standbys",
+      "sync_timeout_ms",
+      "sync_replication_timeout_ms",
+      "enforce_sync_standbys",
+    ],
+  "metrics are always served, at /metrics of api.listen": [
+    "pgraft.metrics_enabled",
+    "pgraft.metrics_port",
+    "pgraft.trace_enabled",
+    "prometheus_enabled",
+    "prometheus_port",
+    "prometheus_path",
+    "metrics",
+    "metrics_port",
+    "metrics_path",
+    "listen_metrics_urls",
+  ],
+  "the HTTP interface is always on, and api.token_file protects it": [
+    "http_api_enabled",
+    "http_auth_enabled",
+    "http_auth_token",
+    "auth_enabled",
+    "auth_method",
+    "token_secret",
+    "token_expiry",
+    "pgraft.auth_enabled",
+    "cors",
+    "host_whitelist",
+  ],
+  "requests have bounds of their own": [
+    "http_max_request_size",
+    "http_request_timeout",
+    "rate_limiting_enabled",
+    "rate_limit_requests_per_minute",
+    "rate_limit_enabled",
+    "rate_limit_requests",
+    "rate_limit_window",
+  ],
+  "api.tls_cert, api.tls_key and api.tls_ca are all that TLS needs": [
+    "ssl_enabled",
+    "tls_enabled",
+    "tls_min_version",
+    "cipher_suites",
+    "pgraft.tls_enabled",
+  ],
+  "peers know each other by cluster.secret_file, and with raft.tls_cert by their certificates":
+    [
+      "client_cert_file",
+      "client_key_file",
+      "peer_client_cert_auth",
+      "peer_cert_allowed_cn",
+      "peer_cert_allowed_hostname",
+    ],
+  "PostgreSQL's ssl_* parameters belong in [postgresql.parameters]": [
+    "ssl_cert_file",
+    "ssl_key_file",
+    "ssl_ca_file",
+    "ssl_mode",
+    "require_ssl",
+    "verify_ssl",
+  ],
+  "client authentication belongs in [postgresql.hba]": [
+    "kerberos_service",
+    "ldap_server",
+    "ldap_port",
+    "ldap_basedn",
+    "ldap_binddn",
+    "ldap_bindpasswd",
+    "pam_service",
+  ],
+  "pgraft uses the database postgres, and passwords do not belong into this file":
+    [
+      "database_name",
+      "database_password",
+      "postgresql_password",
+      "postgresql.database",
+      "postgresql.password",
+      "replication_user",
+      "db_host",
+      "db_name",
+      "db_password",
+    ],
+  "pgraft logs to standard error or to log.file, and leaves rotation to logrotate":
+    [
+      "log_to_syslog",
+      "log_to_console",
+      "log_rotation_*",
+      "log_max_size",
+      "log_max_files",
+      "log_compress",
+      "log_outputs",
+      "log_package_levels",
+      "postgresql_log_dir",
+      "audit_log_enabled",
+      "audit_log_file",
+      "debug_mode",
+      "profiling",
+    ],
+  "pgraft runs in the foreground, and the service manager sets user, directory and limits":
+    [
+      "pid_file",
+      "daemonize",
+      "daemon_user",
+      "daemon_group",
+      "working_directory",
+      "memory_limit_mb",
+      "cpu_limit_percent",
+    ],
+  "backups are not part of a node's configuration": [
+    "backup_tool",
+    "backup_repository",
+    "backup_retention_days",
+    "backup_compression",
+  ],
+  "members are written in one line, cluster.members = 1@host:port, 2@host:port":
+    ["node_*_hostname", "node_*_port", "node_*_role"],
+};
 
 /** Every setting, in the order of the file. */
 export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
@@ -42,9 +224,7 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
 
 /** Every name with its target, settings first. `*` in a name is a wildcard. */
 export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [
-  ...KNOWN_SETTINGS.flatMap((setting) => [...namesOf(setting)]),
-  ...freeNames(),
-  ...ignoredNames(),
+  ...listTargets(),
 ];
 
 const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
@@ -99,63 +279,53 @@ export type NameTarget =
   }
   | { readonly kind: "inert"; readonly reason: string };
 
-function isSectionName(name: string): name is SectionName {
-  return Object.hasOwn(CONFIG_SECTIONS, name);
-}
-
 function listSettings(): KnownSetting[] {
-  return Object.entries(CONFIG_SECTIONS).flatMap(([section, rows]) => {
-    if (!isSectionName(section)) return [];
-    return Object.entries<SettingDefinition<unknown>>(rows).map(
+  return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
+    Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(
       ([property, row]) => {
         const name = `${section}.${row.key}`;
-        const flag = `--${name.replaceAll(/[._]/g, "-")}`;
         return {
           section,
           property,
           row,
           name,
-          flag,
+          flag: `--${name.replaceAll(/[._]/g, "-")}`,
           variable: variableOf(name),
         };
       },
-    );
-  });
+    )
+  );
 }
 
 function variableOf(name: string): string {
-  const own = name.startsWith("pgraft.") ? name.slice("pgraft.".length) : name;
-  return VARIABLE_PREFIX + own.replaceAll(".", "_").toUpperCase();
+  return VARIABLE_PREFIX +
+    name.replace(/^pgraft\./, "").replaceAll(".", "_").toUpperCase();
 }
 
-function* namesOf(setting: KnownSetting): Generator<[string, NameTarget]> {
-  const kind = "setting";
-  const same = (text: string): string => text;
-  yield [setting.name, { kind, setting, part: "whole", rewrite: same }];
-  for (const alias of setting.row.aliases ?? []) {
-    const { name, rewrite } = typeof alias === "string"
-      ? { name: alias, rewrite: same }
-      : alias;
-    yield [name, { kind, setting, part: "whole", rewrite }];
-  }
-  for (const part of ["host", "port"] as const) {
-    for (const name of setting.row.parts?.[part] ?? []) {
-      yield [name, { kind, setting, part, rewrite: same }];
+function* listTargets(): Generator<[string, NameTarget]> {
+  for (const setting of KNOWN_SETTINGS) {
+    const { aliases = [], parts } = setting.row;
+    const whole: NameTarget = {
+      kind: "setting",
+      setting,
+      part: "whole",
+      rewrite: (text) => text,
+    };
+    for (const alias of [setting.name, ...aliases]) {
+      yield typeof alias === "string"
+        ? [alias, whole]
+        : [alias.name, { ...whole, rewrite: alias.rewrite }];
+    }
+    for (const part of ["host", "port"] as const) {
+      for (const name of parts?.[part] ?? []) yield [name, { ...whole, part }];
     }
   }
-}
-
-function* freeNames(): Generator<[string, NameTarget]> {
   for (const section of FREE_SECTIONS) {
     for (const alias of section.aliases) {
-      const key = alias.slice(alias.lastIndexOf(".") + 1);
-      yield [alias, { kind: "free", section, key }];
+      yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
     }
   }
-}
-
-function* ignoredNames(): Generator<[string, NameTarget]> {
-  for (const { reason, names } of IGNORED_KEYS) {
+  for (const [reason, names] of Object.entries(IGNORED_KEYS)) {
     for (const name of names) yield [name, { kind: "inert", reason }];
   }
 }
@@ -180,30 +350,16 @@ function lookUpFree(name: string): NameTarget | null {
   return null;
 }
 
-/**
- * Resolves a name or alias.
- *
- * @param name `section.key`, or `key` where there is no section.
- * @param key The bare key, which matches an alias in any section.
- * @returns The target, or null if the name is unknown.
- */
+/** Resolves a name or alias. */
 export function lookUpSettingName(
   name: string,
   key: string,
 ): NameTarget | null {
-  const found = TARGETS.get(name) ?? lookUpFree(name);
-  if (found !== null) return found;
-  const alias = TARGETS.get(key);
-  if (alias !== undefined) return alias;
-  return PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
+  return TARGETS.get(name) ?? lookUpFree(name) ?? TARGETS.get(key) ??
+    PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
 }
 
-/**
- * Finds the name that an environment variable stands for.
- *
- * @param variable The variable, with its prefix.
- * @returns A name for {@linkcode lookUpSettingName}, or null when the variable is unknown.
- */
+/** Finds the name that an environment variable stands for. */
 export function nameOfVariable(variable: string): string | null {
   const known = VARIABLES.get(variable);
   if (known !== undefined) return known;
@@ -218,17 +374,14 @@ export function nameOfVariable(variable: string): string | null {
 /**
  * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section
  * wins.
- *
- * @param name `section.key`, or `key`.
- * @returns The setting's name, preceded by the alias if that matched; null if nothing is close.
  */
 export function suggestSettingName(name: string): string | null {
   let best: { words: string; score: number } | null = null;
-  const key = keyOf(name);
+  const key = keyOfSetting(name);
   for (const [known, target] of ALL_SETTING_NAMES) {
     if (target.kind !== "setting") continue;
     const whole = editDistance(name, known);
-    const distance = Math.min(whole, editDistance(key, keyOf(known)));
+    const distance = Math.min(whole, editDistance(key, keyOfSetting(known)));
     if (distance > maxSuggestionDistance(key)) continue;
     const own = target.setting.name;
     const score = distance + whole / 1000 + (known === own ? 0 : ALIAS_PENALTY);
@@ -238,21 +391,17 @@ export function suggestSettingName(name: string): string | null {
   return best?.words ?? null;
 }
 
-function keyOf(name: string): string {
+/** The part of a name after its section. */
+export function keyOfSetting(name: string): string {
   return name.slice(name.lastIndexOf(".") + 1);
 }
 
-/**
- * Finds a setting by its row.
- *
- * @param row A row of the table.
- * @returns The setting.
- */
-export function settingOf(row: SettingDefinition<unknown>): KnownSetting {
+/** Returns the `section.key` of a row. */
+export function settingName(row: SettingDefinition<unknown>): string {
   return present(
     KNOWN_SETTINGS.find((setting) => setting.row === row),
     `setting ${row.key}`,
-  );
+  ).name;
 }
 
 /** A section with arbitrary keys, and the aliases that map into it. */

@@ -287,23 +287,6 @@ export const RAFT_SETTINGS = {
   }),
 };
 
-/** The part of `[api]` for tools that were made for Patroni or ramd. */
-const COMPATIBILITY_SETTINGS = {
-  metricsAliases: defineSetting({
-    key: "metrics_aliases",
-    type: enumSettingType(["none", "patroni", "ramd", "all"]),
-    default: "none",
-    help: "Whose metric names /metrics has besides pgraft's",
-  }),
-  openPatroniStatus: defineSetting({
-    key: "open_patroni_status",
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help:
-      "Whether anybody may read /patroni, /cluster and /history without a token",
-  }),
-};
-
 /** `[api]`: the HTTP interface of this node. */
 export const API_SETTINGS = {
   listen: defineSetting({
@@ -365,7 +348,20 @@ export const API_SETTINGS = {
     default: "false",
     help: "Whether /metrics is for callers with a token only",
   }),
-  ...COMPATIBILITY_SETTINGS,
+  // These two are for tools that were made for Patroni or ramd.
+  metricsAliases: defineSetting({
+    key: "metrics_aliases",
+    type: enumSettingType(["none", "patroni", "ramd", "all"]),
+    default: "none",
+    help: "Whose metric names /metrics has besides pgraft's",
+  }),
+  openPatroniStatus: defineSetting({
+    key: "open_patroni_status",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help:
+      "Whether anybody may read /patroni, /cluster and /history without a token",
+  }),
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
@@ -478,35 +474,21 @@ export const CONFIG_SECTIONS = {
   log: LOG_SETTINGS,
 };
 
-/**
- * Turns a boolean into a synchronous mode.
- *
- * @param text The value of `synchronous_replication`.
- * @returns A mode, or the text as it is.
- */
+/** Turns a boolean into a synchronous mode. */
 export function modeFromBoolean(text: string): string {
-  const wanted = text.toLowerCase();
-  if (["true", "on", "yes", "1"].includes(wanted)) return "quorum";
-  if (["false", "off", "no", "0"].includes(wanted)) return "off";
-  return text;
+  const parsed = BOOLEAN_TYPE.parse(text);
+  if (!parsed.ok) return text;
+  return parsed.value ? "quorum" : "off";
 }
 
-/**
- * Turns a URL into an address.
- *
- * @param text A URL such as `http://10.0.0.1:2380`.
- * @returns The text without its scheme and trailing slashes.
- */
+/** Turns a URL into an address. */
 export function addressFromUrl(text: string): string {
   return text.replace(/^https?:\/\//, "").replace(/\/+$/, "");
 }
 
 /**
- * Turns a list of peers into a list of members.
- *
- * @param text Items `id@host:port`, `id:host:port`, `name=http://host:port` or `host:port`, separated
- * by commas. Where items have no id, the first is member 1, the second member 2, and so on.
- * @returns A list of members, or the unchanged text if only some items have an id.
+ * Turns peers (`id@host:port`, `id:host:port`, `name=http://host:port` or `host:port`) into members. Where items have
+ * no id, the first is member 1, the second member 2, and so on.
  */
 export function membersFromPeers(text: string): string {
   const items = text.split(",").map((item) => item.trim());

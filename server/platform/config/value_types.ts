@@ -33,12 +33,7 @@ interface InitialMember {
   readonly address: HostPort;
 }
 
-/**
- * A whole number.
- *
- * @param range The allowed range.
- * @returns The type.
- */
+/** A whole number. */
 export function integerType(range: ValueRange): SettingType<number> {
   return {
     placeholder: "N",
@@ -49,12 +44,7 @@ export function integerType(range: ValueRange): SettingType<number> {
   };
 }
 
-/**
- * A size in bytes.
- *
- * @param range The allowed range, in bytes.
- * @returns The type.
- */
+/** A size in bytes. */
 export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
@@ -66,13 +56,7 @@ export function byteSizeType(range: ValueRange): SettingType<number> {
   };
 }
 
-/**
- * A duration.
- *
- * @param range The allowed range, in milliseconds.
- * @param unit The unit of a plain number.
- * @returns The type, with values in milliseconds.
- */
+/** A duration. */
 export function durationType(
   range: ValueRange,
   unit: DurationUnit,
@@ -87,32 +71,19 @@ export function durationType(
   };
 }
 
-const BOOLEANS: ReadonlyMap<string, boolean> = new Map([
-  ["true", true],
-  ["on", true],
-  ["yes", true],
-  ["1", true],
-  ["false", false],
-  ["off", false],
-  ["no", false],
-  ["0", false],
-]);
-
 /** A boolean, spelled as in PostgreSQL. */
 export const BOOLEAN_TYPE: SettingType<boolean> = {
   placeholder: "BOOLEAN",
   allowed: "true or false (also on, off, yes, no, 1, 0)",
-  parse: (text) => parsedValue(BOOLEANS.get(text.toLowerCase())),
+  parse: (text) =>
+    parsedValue(
+      /^(?:true|on|yes|1)$/i.test(text) ||
+        (/^(?:false|off|no|0)$/i.test(text) ? false : null),
+    ),
   format: String,
 };
 
-/**
- * An enum.
- *
- * @param words The allowed values.
- * @param synonyms Alternative spellings.
- * @returns The type, which ignores case.
- */
+/** An enum. */
 export function enumSettingType<const W extends string>(
   words: readonly W[],
   synonyms: Readonly<Record<string, W>> = {},
@@ -131,44 +102,44 @@ export function enumSettingType<const W extends string>(
   };
 }
 
+/** A text that `check` accepts, possibly in a normal form. */
+function textSettingType(
+  placeholder: string,
+  allowed: string,
+  check: (text: string) => string | false,
+): SettingType<string> {
+  return {
+    placeholder,
+    allowed,
+    parse: (text) => parsedValue(check(text) || null),
+    format: String,
+  };
+}
+
 /** A name that fits into file names, slot names and log lines. */
-export const NAME_TYPE: SettingType<string> = {
-  placeholder: "NAME",
-  allowed:
-    "1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit",
-  parse: (text) =>
-    /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text)
-      ? parsedValue(text)
-      : { ok: false },
-  format: (text) => text,
-};
+export const NAME_TYPE: SettingType<string> = textSettingType(
+  "NAME",
+  "1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit",
+  (text) => /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text) && text,
+);
 
 /** The name of a role or user of another program, which may hold any printable character. */
-export const USER_TYPE: SettingType<string> = {
-  placeholder: "USER",
-  allowed: "1 to 63 bytes without control characters",
-  parse: (text) => {
-    const length = new TextEncoder().encode(text).length;
-    return length >= 1 && length <= 63 && !hasControlCharacter(text)
-      ? parsedValue(text)
-      : { ok: false };
-  },
-  format: (text) => text,
-};
+export const USER_TYPE: SettingType<string> = textSettingType(
+  "USER",
+  "1 to 63 bytes without control characters",
+  (text) =>
+    new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) &&
+    text,
+);
 
 /** An absolute path. A service has no meaningful working directory for relative ones. */
-export const PATH_TYPE: SettingType<string> = {
-  placeholder: "PATH",
-  allowed: "an absolute path",
-  parse: (text) => {
-    if (!text.startsWith("/") || hasControlCharacter(text)) {
-      return { ok: false };
-    }
-    const trimmed = text.replace(/\/+$/, "");
-    return parsedValue(trimmed === "" ? "/" : trimmed);
-  },
-  format: (text) => text,
-};
+export const PATH_TYPE: SettingType<string> = textSettingType(
+  "PATH",
+  "an absolute path",
+  (text) =>
+    text.startsWith("/") && !hasControlCharacter(text) &&
+    (text.replace(/\/+$/, "") || "/"),
+);
 
 /** An address. */
 export const ADDRESS_TYPE: SettingType<HostPort> = {
@@ -178,81 +149,89 @@ export const ADDRESS_TYPE: SettingType<HostPort> = {
   format: formatHostPort,
 };
 
+/** A list with commas, which may be empty. With a `noun`, the error names the wrong item. */
+function listType<T>(
+  placeholder: string,
+  example: string,
+  parseItem: (item: string) => T | null | undefined,
+  formatItem: (item: T) => string,
+  noun?: string,
+): SettingType<readonly T[]> {
+  return {
+    placeholder,
+    allowed: `a list like ${example}`,
+    parse: (text) => {
+      const items: T[] = [];
+      for (
+        const written of text.trim() === ""
+          ? []
+          : text.split(",").map((one) => one.trim())
+      ) {
+        const item = parseItem(written);
+        if (!item) {
+          return {
+            ok: false,
+            ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` },
+          };
+        }
+        items.push(item);
+      }
+      return parsedValue(items);
+    },
+    format: (items) => items.map(formatItem).join(", "),
+  };
+}
+
+const MEMBER_LIST = listType(
+  "MEMBERS",
+  "1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
+  parseMember,
+  ({ id, address }) => `${id}@${formatHostPort(address)}`,
+  "member",
+);
+
 /** The initial members: `1@10.0.0.1:7400, 2@[fd00::2]:7400`, or empty. */
 export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
-  placeholder: "MEMBERS",
-  allowed:
-    "a list like 1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
+  ...MEMBER_LIST,
   parse: (text) => {
-    const members: InitialMember[] = [];
-    for (const item of listItems(text)) {
-      const member = parseMember(item);
-      if (member === null) {
-        return { ok: false, reason: `${JSON.stringify(item)} is no member` };
-      }
-      const reason = duplicateReason(member, members);
-      if (reason !== null) return { ok: false, reason };
-      members.push(member);
-    }
-    return parsedValue(members.sort((a, b) => a.id - b.id));
+    const parsed = MEMBER_LIST.parse(text);
+    if (!parsed.ok) return parsed;
+    const twice = parsed.value.flatMap((
+      { id, address },
+    ) => [`id ${id}`, formatHostPort(address)])
+      .find((name, at, names) => names.indexOf(name) < at);
+    if (twice) return { ok: false, reason: `${twice} is listed twice` };
+    return parsedValue(parsed.value.toSorted((a, b) => a.id - b.id));
   },
-  format: (members) =>
-    members.map(({ id, address }) => `${id}@${formatHostPort(address)}`).join(
-      ", ",
-    ),
 };
 
 /** Names of PostgreSQL's custom settings, in lower case. */
-export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = {
-  placeholder: "NAMES",
-  allowed: "a list like app.tenant, app.user_id",
-  parse: (text) => {
-    const names = listItems(text.toLowerCase());
-    const areValid = names.every((name) => /^\w+(?:\.\w+)+$/.test(name));
-    return parsedValue(areValid ? names : null);
-  },
-  format: (names) => names.join(", "),
-};
+export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = listType(
+  "NAMES",
+  "app.tenant, app.user_id",
+  (item) => /^\w+(?:\.\w+)+$/.exec(item.toLowerCase())?.[0],
+  String,
+);
 
 /** Host names and IP addresses. */
-export const HOSTS_TYPE: SettingType<readonly string[]> = {
-  placeholder: "HOSTS",
-  allowed: "a list like db.example.com, 10.0.0.100",
-  parse: (text) => {
-    const items = listItems(text);
-    const hosts = items.flatMap((item) => parseHost(item) ?? []);
-    return parsedValue(hosts.length === items.length ? hosts : null);
-  },
-  format: (hosts) => hosts.join(", "),
-};
+export const HOSTS_TYPE: SettingType<readonly string[]> = listType(
+  "HOSTS",
+  "db.example.com, 10.0.0.100",
+  parseHost,
+  String,
+);
 
 /** Peers of a running cluster. The `id@` prefix is optional. */
-export const PEERS_TYPE: SettingType<readonly HostPort[]> = {
-  placeholder: "PEERS",
-  allowed: "a list like 10.0.0.1:7400, 10.0.0.2:7400",
-  parse: (text) => {
-    const peers: HostPort[] = [];
-    for (const item of listItems(text)) {
-      const peer = item.includes("@")
-        ? parseMember(item)?.address
-        : parseHostPort(item);
-      if (peer === undefined || peer === null) {
-        return { ok: false, reason: `${JSON.stringify(item)} is no address` };
-      }
-      peers.push(peer);
-    }
-    return parsedValue(peers);
-  },
-  format: (peers) => peers.map(formatHostPort).join(", "),
-};
+export const PEERS_TYPE: SettingType<readonly HostPort[]> = listType(
+  "PEERS",
+  "10.0.0.1:7400, 10.0.0.2:7400",
+  (item) =>
+    item.includes("@") ? parseMember(item)?.address : parseHostPort(item),
+  formatHostPort,
+  "address",
+);
 
-/**
- * A value that may be left empty.
- *
- * @param type The type of a value that is not empty.
- * @param empty The meaning of an empty value. The text follows "empty for".
- * @returns The type, with null for an empty value.
- */
+/** A value that may be left empty. */
 export function optionalType<T>(
   type: SettingType<T>,
   empty: string,
@@ -265,43 +244,16 @@ export function optionalType<T>(
   };
 }
 
-/**
- * Checks for control characters, which a configuration line must not contain.
- *
- * @param text The text.
- * @returns Whether there is one other than a tab.
- */
+/** Checks for control characters, which a configuration line must not contain. */
 export function hasControlCharacter(text: string): boolean {
   return /[^\P{Cc}\t]/u.test(text);
 }
 
-function listItems(text: string): string[] {
-  return text.trim() === "" ? [] : text.split(",").map((item) => item.trim());
-}
-
 function parseMember(item: string): InitialMember | null {
-  const at = item.indexOf("@");
-  const idText = item.slice(0, Math.max(at, 0));
-  const address = parseHostPort(item.slice(at + 1));
-  if (address === null || !/^\d{1,4}$/.test(idText)) return null;
-  const id = Number(idText);
-  return id < MEMBER_ID_RANGE.min || id > MEMBER_ID_RANGE.max
-    ? null
-    : { id, address };
-}
-
-function duplicateReason(
-  member: InitialMember,
-  earlier: readonly InitialMember[],
-): string | null {
-  const address = formatHostPort(member.address);
-  for (const other of earlier) {
-    if (other.id === member.id) return `id ${member.id} is listed twice`;
-    if (formatHostPort(other.address) === address) {
-      return `${address} is listed twice`;
-    }
-  }
-  return null;
+  const [, digits, place = ""] = /^(\d{1,4})@(.*)$/.exec(item) ?? [];
+  const id = parsedInRange(Number(digits), MEMBER_ID_RANGE);
+  const address = parseHostPort(place);
+  return id.ok && address ? { id: id.value, address } : null;
 }
 
 /** An alias whose values need conversion to the setting's format. */
@@ -328,7 +280,7 @@ export interface SettingDefinition<T> {
   readonly defaultIfThere?: boolean;
   /** The value is the path of a secret. An invalid value may be the secret itself, so errors do not show it. */
   readonly leadsToSecret?: boolean;
-  /** Describes how `derive.ts` computes the value if it is unset, or empty although the type has no empty value. */
+  /** Describes how `load.ts` computes the value if it is unset, or empty although the type has no empty value. */
   readonly derived?: string;
   /** One line for the help, without a period. */
   readonly help: string;
@@ -340,20 +292,7 @@ export interface SettingDefinition<T> {
   };
 }
 
-/** The settings of one section, by property name. */
-export type SectionTable = Readonly<Record<string, SettingDefinition<unknown>>>;
-
-/** The values of a section. */
-export type SectionValues<S extends SectionTable> = {
-  readonly [K in keyof S]: S[K] extends SettingDefinition<infer T> ? T : never;
-};
-
-/**
- * Defines a setting, and infers its value type from `type`.
- *
- * @param row The row.
- * @returns The row.
- */
+/** Defines a setting, and infers its value type from `type`. */
 export function defineSetting<T>(
   row: SettingDefinition<T>,
 ): SettingDefinition<T> {

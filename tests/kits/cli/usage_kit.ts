@@ -1,5 +1,6 @@
-import { CLI_COMMANDS } from "../../../cli/commands.ts";
-import { buildCommandTree, scanCommandLine } from "../../../cli/parse.ts";
+import { messageOf } from "../../../base/mod.ts";
+import { buildCommandTree } from "../../../cli/commands.ts";
+import { CommandScan } from "../../../cli/parse.ts";
 
 /**
  * Checks that a command and its flags exist. Arguments and values may be placeholders, or missing.
@@ -8,14 +9,15 @@ import { buildCommandTree, scanCommandLine } from "../../../cli/parse.ts";
  * @returns What does not exist, or null.
  */
 export function findUnknownUsage(words: readonly string[]): string | null {
-  const scanned = scanCommandLine(buildCommandTree(CLI_COMMANDS), words);
-  if (scanned.kind === "wrong") {
-    return scanned.message.includes("needs a value") ? null : scanned.message;
+  const scanned = new CommandScan(buildCommandTree());
+  try {
+    if (scanned.read(words) !== null) return null;
+  } catch (error) {
+    const message = messageOf(error);
+    return message.includes("needs a value") ? null : message;
   }
-  if (scanned.kind !== "scanned") return null;
-  const { row } = scanned.node;
-  if (row.kind !== "command" || !row.ownFlags) return null;
-  const { names } = row.ownFlags;
+  const names = scanned.node.row.settingFlags?.names;
+  if (!names) return null;
   const unknown = scanned.words.map((word) => word.replace(/=.*/, ""))
     .find((word) => word.startsWith("--") && !names.includes(word));
   return unknown ? `There is no option ${unknown} here` : null;

@@ -1,5 +1,6 @@
 import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
+import { killProcesses } from "../../../cli/lab/processes.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { allocatePorts } from "../base/ports.ts";
 import {
@@ -9,11 +10,12 @@ import {
   type NodeCluster,
   startCluster,
   until,
+  UNTIL_TIMEOUT_MS,
 } from "../nodes/mod.ts";
 import { makeInstallation, withCopyingInitdb } from "./installation.ts";
 import { LEDGER_TABLE } from "./ledger.ts";
 import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
-import { pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
+import { pidsInDirectory, processesNaming } from "./processes.ts";
 import { noteSharedMemory, removeSharedMemory } from "./shared_memory.ts";
 import {
   type ExplainView,
@@ -388,12 +390,11 @@ function passwordFlags(
 /** PostgreSQL, its guards and its tools outlive an agent that was killed. */
 export async function endAllIn(root: string): Promise<void> {
   const real = await Deno.realPath(root);
-  await until(() => {
+  await killProcesses(real, () => {
     const left = [...pidsInDirectory(real), ...processesNaming(`${real}/`)];
     noteSharedMemory(left);
-    for (const pid of left) signalPid(pid, "SIGKILL");
-    return left.length === 0 || null;
-  }, { what: `nobody works in ${root} any more` });
+    return left;
+  }, UNTIL_TIMEOUT_MS);
   await removeSharedMemory();
 }
 

@@ -1,3 +1,4 @@
+import { LedgerWriter, SYNC_WAIT_CANCELLED } from "../../../cli/lab/ledger.ts";
 import { until } from "../nodes/mod.ts";
 import {
   connectPostgres,
@@ -84,7 +85,6 @@ const CONNECT_MS = 3000;
 const STATEMENT_MS = 6000;
 const BETWEEN_TRIES_MS = 20;
 const WAIT_MS = 60_000;
-const CANCELLED = /canceling (the )?wait for synchronous replication/;
 
 /**
  * Starts writers that behave like libpq with several hosts: each tries the hosts in order until one accepts writes.
@@ -96,19 +96,38 @@ export function startLedger(options: LedgerOptions): Ledger {
   const { hosts, writers = 2, everyMs = 2, spread = false } = options;
   const { connectMs = CONNECT_MS, statementMs = STATEMENT_MS } = options;
   const rows: LedgerRow[] = [];
-  const stopping = new AbortController();
-  const running = Array.from(
-    { length: writers },
-    (_, at) => {
-      const first = spread ? at % hosts.length : 0;
-      const writer = at + 1;
-      const own = { hosts, first, writer, everyMs, connectMs, statementMs };
-      return write({ ...own, rows, stopping });
-    },
-  );
+  // A writer retries after any error. One that does not come from the server is a bug in this kit.
+  const bugs: unknown[] = [];
+  const noteBug = (error: unknown): never => {
+    bugs.push(error);
+    throw error;
+  };
+  const running = Array.from({ length: writers }, (_, at) => {
+    const first = spread ? at % hosts.length : 0;
+    return new LedgerWriter({
+      everyMs,
+      retryMs: BETWEEN_TRIES_MS,
+      connect: async () => {
+        // The list may grow while the writer runs.
+        const turned = [...hosts.slice(first), ...hosts.slice(0, first)];
+        const connection = await connectToWritable(turned, connectMs).catch(
+          noteBug,
+        );
+        if (connection === null) throw new Error("No server takes writes");
+        return connection;
+      },
+      insert: async (connection, number) => {
+        const row = await insert(connection, at + 1, number, statementMs).catch(
+          noteBug,
+        );
+        rows.push(row);
+        if (row.outcome !== "acknowledged") throw new Error(row.why);
+      },
+    });
+  });
   const stop = async (): Promise<void> => {
-    stopping.abort();
-    await Promise.all(running);
+    await Promise.all(running.map((writer) => writer.stop()));
+    if (bugs.length > 0) throw bugs[0];
   };
   return {
     rows: () => rows,
@@ -126,47 +145,11 @@ export function startLedger(options: LedgerOptions): Ledger {
   };
 }
 
-interface Writer {
-  /** The list may grow while the writer runs. */
-  readonly hosts: readonly WireAddress[];
-  /** The index of the host to try first. */
-  readonly first: number;
-  readonly writer: number;
-  readonly everyMs: number;
-  readonly connectMs: number;
-  readonly statementMs: number;
-  readonly rows: LedgerRow[];
-  readonly stopping: AbortController;
-}
-
-async function write(self: Writer): Promise<void> {
-  const { stopping: { signal }, everyMs, rows } = self;
-  let connection: WireConnection | null = null;
-  for (let number = 1; !signal.aborted;) {
-    connection ??= await connectToWritable(turned(self), self.connectMs);
-    if (connection === null) {
-      await pause(BETWEEN_TRIES_MS);
-      continue;
-    }
-    const row = await insert(connection, self, number++);
-    rows.push(row);
-    if (row.outcome !== "acknowledged") {
-      connection[Symbol.dispose]();
-      connection = null;
-      await pause(BETWEEN_TRIES_MS);
-    } else if (everyMs > 0) await pause(everyMs);
-  }
-  connection?.[Symbol.dispose]();
-}
-
-function turned({ hosts, first }: Writer): WireAddress[] {
-  return [...hosts.slice(first), ...hosts.slice(0, first)];
-}
-
 async function insert(
   connection: WireConnection,
-  { writer, statementMs }: Writer,
+  writer: number,
   number: number,
+  statementMs: number,
 ): Promise<LedgerRow> {
   const sentMs = performance.now();
   const sql = `insert into ${LEDGER_TABLE} values (${writer}, ${number})`;
@@ -180,7 +163,9 @@ async function insert(
   });
   try {
     const { warnings } = await connection.query(sql, statementMs);
-    const cancelled = warnings.find((warning) => CANCELLED.test(warning));
+    const cancelled = warnings.find((warning) =>
+      SYNC_WAIT_CANCELLED.test(warning)
+    );
     return cancelled === undefined
       ? ended("acknowledged", "")
       : ended("unknown", cancelled);
@@ -216,8 +201,4 @@ async function takesWrites(connection: WireConnection): Promise<boolean> {
   const sql = "select pg_is_in_recovery()";
   const { rows } = await connection.query(sql, STATEMENT_MS);
   return rows[0]?.[0] === "f";
-}
-
-function pause(ms: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, ms));
 }

@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { type ClusterNode, until } from "../nodes/mod.ts";
+import { killProcesses, signalAll } from "../../../cli/lab/processes.ts";
+import { type ClusterNode, until, UNTIL_TIMEOUT_MS } from "../nodes/mod.ts";
 import {
   freezeAllIn,
   pidsInDirectory,
@@ -70,9 +71,6 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
   const { port, dataDir } = place;
   const runDir = join(agent.directory, "run");
   const processes = (): number[] => pidsInDirectory(dataDir);
-  const signalAll = (signal: Deno.Signal): void => {
-    for (const pid of processes()) signalPid(pid, signal);
-  };
   return {
     ...place,
     id: agent.id,
@@ -95,10 +93,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       const nowMs = performance.now();
       for (const pid of new Set(all)) signalPid(pid, "SIGKILL");
       await agent.kill();
-      await until(() => {
-        signalAll("SIGKILL");
-        return processes().length === 0 || null;
-      }, { what: `the processes of node ${agent.id} are gone` });
+      await killProcesses(dataDir, pidsInDirectory, UNTIL_TIMEOUT_MS);
       return nowMs;
     },
     freezePostgres: () => {
@@ -111,7 +106,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       return freezeAllIn(dataDir);
     },
     thaw: () => {
-      signalAll("SIGCONT");
+      signalAll(processes, "SIGCONT");
       if (agent.process().status() === null) agent.thaw();
     },
     restart: () => agent.restart(),

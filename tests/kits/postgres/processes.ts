@@ -1,8 +1,5 @@
-/** The ids of all processes. */
-function pids(): number[] {
-  return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
-    .filter((pid) => Number.isInteger(pid));
-}
+import { cwdOf, listPids } from "../../../base/mod.ts";
+import { isWithin, signalAll } from "../../../cli/lab/processes.ts";
 
 /** Returns null if the read fails, as when the process has exited or access is denied. */
 function orNull<T>(read: () => T): T | null {
@@ -13,10 +10,6 @@ function orNull<T>(read: () => T): T | null {
   }
 }
 
-function isWithin(path: string | null, directory: string): boolean {
-  return path === directory || (path?.startsWith(`${directory}/`) ?? false);
-}
-
 /**
  * Finds the processes whose working directory is in `directory`. All PostgreSQL processes run in their data
  * directory.
@@ -25,9 +18,7 @@ function isWithin(path: string | null, directory: string): boolean {
  * @returns Their ids.
  */
 export function pidsInDirectory(directory: string): number[] {
-  return pids().filter((pid) =>
-    isWithin(orNull(() => Deno.readLinkSync(`/proc/${pid}/cwd`)), directory)
-  );
+  return listPids().filter((pid) => isWithin(cwdOf(pid), directory));
 }
 
 /**
@@ -37,7 +28,7 @@ export function pidsInDirectory(directory: string): number[] {
  * @returns Their ids.
  */
 export function processesNaming(path: string): number[] {
-  return pids().filter((pid) =>
+  return listPids().filter((pid) =>
     pid !== Deno.pid && (commandLineOf(pid)?.includes(path) ?? false)
   );
 }
@@ -69,18 +60,12 @@ export function postmasterIn(dataDir: string): number | null {
 
 /** Freezes a postmaster and all its children, including those forked meanwhile. Returns the start time. */
 export function freezeAllIn(dataDir: string): number {
-  const frozen = new Set<number>();
   const first = postmasterIn(dataDir);
-  const next = (): number[] =>
-    [...first === null ? [] : [first], ...pidsInDirectory(dataDir)]
-      .filter((pid) => !frozen.has(pid));
-  let left = next();
+  const all = pidsInDirectory(dataDir);
   const sinceMs = performance.now();
-  for (; left.length > 0; left = next()) {
-    for (const pid of left) {
-      signalPid(pid, "SIGSTOP");
-      frozen.add(pid);
-    }
+  for (const pid of first === null ? all : [first, ...all]) {
+    signalPid(pid, "SIGSTOP");
   }
+  signalAll(() => pidsInDirectory(dataDir), "SIGSTOP");
   return sinceMs;
 }

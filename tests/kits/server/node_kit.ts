@@ -2,7 +2,7 @@ import { createMemoryLogStore, type RaftServer } from "../../../raft/mod.ts";
 import type { HttpTransport } from "../../../raft/transport/mod.ts";
 import { Node } from "../../../server/node.ts";
 import { loadConfiguration } from "../../../server/platform/config/load.ts";
-import { formatConfigProblem } from "../../../server/platform/config/origin.ts";
+import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
 import { openCredentials } from "../../../server/platform/http/credentials.ts";
 import {
   type LocalNode,

@@ -1,18 +1,14 @@
 import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
-import {
-  expectOnStand,
-  runStandLine,
-  type Stand,
-} from "../../../cli/stand/mod.ts";
+import { runStandLine } from "../../../cli/stand/run.ts";
+import type { Stand } from "../../../cli/stand/stand.ts";
 import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
 
 /** Throws unless the archive has no gap, and the present can be restored from it. */
 export async function checkChaosArchive(stand: Stand): Promise<void> {
   const { node } = present(stand.machines[0], "a machine");
   const nowMs = Date.now();
-  const { gaps } = await expectOnStand(
-    stand,
+  const { gaps } = await stand.expect(
     "the archive has caught up, and no job runs",
     async () => {
       const { archive, jobs, health } = v.parse(

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { STAND_PORTS } from "../../../cli/stand/mod.ts";
+import { STAND_PORTS } from "../../../cli/stand/system.ts";
 import type { WireConnection } from "../../kits/postgres/mod.ts";
 
 /** A statement that runs now and then. */

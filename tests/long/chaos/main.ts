@@ -6,17 +6,14 @@
  */
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
-import { listenForDemoStop } from "../../../cli/demo/demo.ts";
+import { StopListener } from "../../../cli/lab/processes.ts";
 import {
-  isMachineWhole,
   isolateStand,
-  parseStandLayout,
   printStandEvidence,
   runStandLine,
-  type Stand,
-  StandRefusal,
-  startStand,
-} from "../../../cli/stand/mod.ts";
+} from "../../../cli/stand/run.ts";
+import { Stand } from "../../../cli/stand/stand.ts";
+import { parseStandLayout, StandRefusal } from "../../../cli/stand/system.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
@@ -73,7 +70,7 @@ async function runRounds(
   recorder: ChaosRecorder,
   plan: ChaosPlan,
 ): Promise<string | null> {
-  if (stand.hasBackups) await awaitFirstBackup(stand);
+  if (stand.options.hasBackups) await awaitFirstBackup(stand);
   await using workloads = await startWorkloads(stand, plan.megabytes);
   await runStandLine(stand, "expect healthy");
   const endMs = performance.now() + plan.minutes * 60_000;
@@ -84,7 +81,7 @@ async function runRounds(
       if (startedMs >= endMs || workloads.violations.length > 0) break;
       moment = `round ${number} at ${
         new Date().toISOString()
-      }, primary ${stand.roles.primary?.id}, leader ${stand.roles.leader_id}: ${
+      }, primary ${stand.roles?.primary?.id}, leader ${stand.roles?.leader_id}: ${
         round.lines.join("; ")
       }`;
       await say(moment);
@@ -99,7 +96,7 @@ async function runRounds(
       );
     }
     await say(`Checked: ${await workloads.finish()}`);
-    if (stand.hasBackups) await checkChaosArchive(stand);
+    if (stand.options.hasBackups) await checkChaosArchive(stand);
     if (workloads.violations.length === 0) return null;
     throw new Error(workloads.violations.slice(0, LOG_LINES).join("\n"));
   } catch (error) {
@@ -158,17 +155,18 @@ async function main(): Promise<number> {
   const replay =
     `deno task test:long chaos --minutes ${minutes} --nodes ${nodes} --megabytes ${megabytes} --seed ${seed}`;
   await say(replay);
-  const { signal, failure } = listenForDemoStop();
+  using stop = new StopListener();
   const recorder = createChaosRecorder(() => performance.now());
-  await using stand = await startStand({
+  await using stand = new Stand({
     layout: parseStandLayout(nodes, ""),
     major,
     program: [Deno.execPath(), ...RUN_PGRAFT],
     say,
-    signal,
+    signal: stop.signal,
     hasBackups: given.other === undefined,
     onAcknowledged: recorder.acknowledged,
   });
+  await stand.start();
   const timer = every(
     systemClock(),
     SAMPLE_MS,
@@ -187,7 +185,7 @@ async function main(): Promise<number> {
   })
     .then(
       (violation) => violation && `VIOLATION by ${violation}`,
-      (error) => `Not finished: ${failure()?.stack ?? messageOf(error)}`,
+      (error) => `Not finished: ${stop.failure?.stack ?? messageOf(error)}`,
     );
   timer.cancel();
   await say(
@@ -201,7 +199,7 @@ async function main(): Promise<number> {
 /** Whether more than half of the machines work, and reach each other both ways. */
 function isMajorityWhole({ machines, network }: Stand): boolean {
   const cuts = network.links.filter(({ isCut }) => isCut);
-  const groups = machines.filter(isMachineWhole).reduce<number[][]>(
+  const groups = machines.filter(({ isWhole }) => isWhole).reduce<number[][]>(
     (all, { id }) => all.flatMap((group) => [group, [...group, id]]),
     [[]],
   );

@@ -5,12 +5,9 @@ import {
   systemClock,
   systemRandom,
 } from "../../../base/mod.ts";
-import {
-  expectOnStand,
-  type Stand,
-  STAND_PORTS,
-  type StandMachine,
-} from "../../../cli/stand/mod.ts";
+import type { StandMachine } from "../../../cli/stand/machine.ts";
+import type { Stand } from "../../../cli/stand/stand.ts";
+import { STAND_PORTS } from "../../../cli/stand/system.ts";
 import {
   connectPostgres,
   type WireConnection,
@@ -71,7 +68,9 @@ function connect(
   stand: Stand,
   port = STAND_PORTS.readWrite,
 ): Promise<WireConnection> {
-  return connectPostgres({ place: { host: anyMachine(stand).host, port } });
+  return connectPostgres({
+    place: { host: anyMachine(stand).node.host, port },
+  });
 }
 
 async function transfer(_work: Work, session: WireConnection): Promise<void> {
@@ -284,8 +283,7 @@ export async function startWorkloads(
     async finish(): Promise<string> {
       await stop();
       work.violations.push(
-        ...await expectOnStand(
-          stand,
+        ...await stand.expect(
           "the workloads can be checked",
           () => check(work),
         ),

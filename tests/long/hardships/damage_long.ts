@@ -6,7 +6,7 @@ import {
   assertStringIncludes,
 } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
-import { damageWal } from "../../../cli/stand/mod.ts";
+import { damageWal } from "../../../cli/stand/machine.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {

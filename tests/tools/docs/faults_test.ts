@@ -1,7 +1,7 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { readStandScript, standHelp } from "../../../cli/stand/mod.ts";
+import { readStandScript, standHelp } from "../../../cli/stand/run.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("docs/faults.md has every command and every script", async () => {

@@ -6,7 +6,7 @@ import {
 import { Node } from "../../../../server/node.ts";
 import { loadConfiguration } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
-import { formatConfigProblem } from "../../../../server/platform/config/origin.ts";
+import { formatConfigProblem } from "../../../../server/platform/config/sources.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** A parsed response. */

@@ -3,7 +3,7 @@ import {
   loadConfiguration,
 } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
-import { formatConfigProblem } from "../../../../server/platform/config/origin.ts";
+import { formatConfigProblem } from "../../../../server/platform/config/sources.ts";
 
 /** The configuration sources of a test. */
 export interface TestSources {

@@ -1,15 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
-import { type DemoStopSignals, listenForDemoStop } from "./demo.ts";
+import { StopListener } from "./processes.ts";
 
 async function withEnding(
-  run: (ending: DemoStopSignals) => Promise<void>,
+  run: (ending: StopListener) => Promise<void>,
 ): Promise<void> {
-  const ending = listenForDemoStop();
-  try {
-    await run(ending);
-  } finally {
-    ending.release();
-  }
+  using ending = new StopListener();
+  await run(ending);
 }
 
 const WAIT_MS = 10_000;
@@ -23,31 +19,34 @@ async function whenAborted(signal: AbortSignal): Promise<void> {
   await promise.finally(() => clearTimeout(timer));
 }
 
-Deno.test("listenForDemoStop() ends in order with the first signal, and at once with the second", () =>
-  withEnding(async ({ signal, hurry, failure }) => {
+Deno.test("StopListener stops gracefully with the first signal, and at once with the second", () =>
+  withEnding(async (ending) => {
+    const { signal, hurry } = ending;
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(signal);
     assert(!hurry.aborted);
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(hurry);
-    assertEquals(failure(), null);
+    assertEquals(ending.failure, null);
   }));
 
-Deno.test("listenForDemoStop() ends in order with an error that nobody takes, and keeps the first", () =>
-  withEnding(async ({ signal, hurry, failure }) => {
+Deno.test("StopListener stops gracefully with an error that is not caught, and keeps the first", () =>
+  withEnding(async (ending) => {
+    const { signal, hurry } = ending;
     setTimeout(() => {
       throw new Error("thrown by a timer");
     }, 0);
     await whenAborted(signal);
     Promise.reject(new Error("of no interest any more"));
     await new Promise((resolve) => setTimeout(resolve, 0));
-    assertEquals(failure()?.message, "thrown by a timer");
+    assertEquals(ending.failure?.message, "thrown by a timer");
     assert(!hurry.aborted);
   }));
 
-Deno.test("listenForDemoStop() ends in order with a rejection that nobody takes", () =>
-  withEnding(async ({ signal, failure }) => {
+Deno.test("StopListener stops gracefully with a rejection that is not caught", () =>
+  withEnding(async (ending) => {
+    const { signal } = ending;
     Promise.reject(new Error("rejected"));
     await whenAborted(signal);
-    assertEquals(failure()?.message, "rejected");
+    assertEquals(ending.failure?.message, "rejected");
   }));

@@ -1,16 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { freePorts, seededRandom, sendSignal } from "../../base/mod.ts";
+import { reserveDemoPorts } from "../demo/demo.ts";
 import {
+  createLabDirectory,
   processesUsing,
   processStartTime,
-  reserveDemoPorts,
-} from "./cluster.ts";
-import {
-  createDemoDirectory,
-  removeDemoDirectory,
-  removeStaleDemos,
-} from "./session.ts";
+  removeLabDirectory,
+  removeStaleDirectories,
+} from "./processes.ts";
 
 /** Starts a process under another program's name. It runs until it gets a signal. */
 async function startAs(
@@ -29,8 +27,8 @@ async function startAs(
   return child;
 }
 
-Deno.test("removeDemoDirectory() ends nodes, guards and PostgreSQL, and no process of the user", async () => {
-  const root = await createDemoDirectory();
+Deno.test("removeLabDirectory() ends nodes, guards and PostgreSQL, and no process of the user", async () => {
+  const root = await createLabDirectory();
   const started = await Promise.all([
     startAs("pgraft", ["serve", "--config", `${root}/node1.conf`]),
     startAs("/bin/sh", ["pgraft-guard", `${root}/node1/pg`]),
@@ -42,7 +40,7 @@ Deno.test("removeDemoDirectory() ends nodes, guards and PostgreSQL, and no proce
     startAs("pgraft", ["serve", "--config", "/etc/pgraft.conf"], root),
   ]);
   try {
-    await removeDemoDirectory(root);
+    await removeLabDirectory(root);
   } finally {
     for (const { pid } of started) sendSignal(pid, "SIGTERM");
   }
@@ -54,27 +52,27 @@ Deno.test("removeDemoDirectory() ends nodes, guards and PostgreSQL, and no proce
   ]);
 });
 
-Deno.test("removeStaleDemos() ends what a killed demo left, and leaves the living ones alone", async () => {
+Deno.test("removeStaleDirectories() ends what a killed demo left, and leaves the living ones alone", async () => {
   const [own, living, dead] = [
-    await createDemoDirectory(),
-    await createDemoDirectory(),
-    await createDemoDirectory(),
+    await createLabDirectory(),
+    await createLabDirectory(),
+    await createLabDirectory(),
   ];
   await using left = await startAs("postgres: checkpointer", [], dead);
   try {
     // The same process id of another beginning is another process.
     await Deno.writeTextFile(join(dead, "demo.pid"), `${Deno.pid} 1\n`);
     assertEquals(processesUsing(dead), [left.pid]);
-    const swept = await removeStaleDemos(own);
+    const swept = await removeStaleDirectories(own);
     assert(swept.includes(dead) && !swept.includes(living));
     await left.status;
     await left.stdin.close();
     assertEquals(processStartTime(left.pid), null);
     await Deno.writeTextFile(join(living, "demo.pid"), "");
-    await removeStaleDemos(own);
+    await removeStaleDirectories(own);
     assertEquals((await Deno.stat(living)).isDirectory, true);
   } finally {
-    await Promise.all([own, living].map(removeDemoDirectory));
+    await Promise.all([own, living].map(removeLabDirectory));
   }
 });
 

@@ -1,0 +1,281 @@
+import { messageOf } from "../../base/mod.ts";
+import { formatData, tableLines } from "../ctl/output.ts";
+import {
+  compact,
+  createPaint,
+  EXIT,
+  formatLines,
+  type Io,
+  type Paint,
+} from "../io.ts";
+import {
+  findLabPostgres,
+  formatStopwatch,
+  type LabOptions,
+  type LocalNode,
+} from "../lab/cluster.ts";
+import type { RowCheck } from "../lab/ledger.ts";
+import {
+  createLabDirectory,
+  processesUsing,
+  removeLabDirectory,
+  removeStaleDirectories,
+  signalAll,
+  StopListener,
+} from "../lab/processes.ts";
+import { Demo, isDemoHealthy } from "./demo.ts";
+import { LiveDemo } from "./live.ts";
+import { formatSeconds } from "./screen.ts";
+
+const CLEANED_UP = "Everything is stopped, and nothing is left behind";
+const CONNECT_TIMEOUT_MS = 2_000;
+/** The number of rows to write before the primary is killed, and again afterwards. */
+const ROWS = 100;
+
+/** The result of `--check`, as `--json` prints it. */
+export interface DemoCheckReport {
+  readonly ok: boolean;
+  /** The violated guarantees; empty on success. */
+  readonly problems: readonly string[];
+  readonly postgresql: string;
+  /** From the start of the nodes to the first acknowledged row. */
+  readonly writable_ms: number;
+  /** From the start of the nodes until both standbys streamed. */
+  readonly whole_ms: number;
+  /** The longest time without an acknowledged row around the kill. */
+  readonly write_gap_ms: number;
+  /** From the old primary's restart until it streamed. */
+  readonly back_ms: number;
+  /** The total time, including the search for PostgreSQL. */
+  readonly total_ms: number;
+  readonly killed: number;
+  readonly primary: number;
+  readonly epoch: number;
+  readonly rows_acknowledged: number;
+  readonly rows_doubtful: number;
+  readonly rows_lost: number;
+  readonly rows_twice: number;
+}
+
+/** Verifies the rows on the primary, and on the killed node once it has caught up. */
+async function verifyServers(
+  demo: Demo,
+  killed: LocalNode,
+): Promise<[primary: RowCheck, returned: RowCheck]> {
+  using session = await demo.connectToPrimary(CONNECT_TIMEOUT_MS);
+  using standby = demo.connect(killed);
+  const primary = await demo.verify(session);
+  let returned: RowCheck | undefined;
+  await demo.poll(async () => {
+    returned = await demo.verify(standby).catch(() => undefined);
+    return returned && returned.lost <= primary.lost || null;
+  });
+  if (returned) return [primary, returned];
+  throw new Error(`Node ${killed.id} does not let clients in`);
+}
+
+function problemsOf(where: string, { lost, twice }: RowCheck): string[] {
+  return compact([
+    lost !== 0 && `${where} lacks ${lost} acknowledged rows`,
+    twice !== 0 && `${where} has ${twice} rows twice`,
+  ]);
+}
+
+/** Kills the demo's primary and verifies that no acknowledged row is lost or duplicated. */
+async function checkDemo(
+  demo: Demo,
+  startedMs: number,
+  say: LabOptions["say"],
+): Promise<DemoCheckReport> {
+  const since = (atMs: number): number => Math.round(performance.now() - atMs);
+  const nodesStartedMs = performance.now() - demo.writableMs;
+  await say("Waiting until both standbys stream");
+  const { primary: before } = await demo.waitForView(
+    "two standbys stream",
+    isDemoHealthy,
+  );
+  const wholeMs = since(nodesStartedMs);
+  demo.mark();
+  await demo.waitForRows(ROWS);
+  const killed = demo.node(before?.id);
+  await say(
+    `Killing node ${killed.id}, the primary: its agent and its PostgreSQL`,
+  );
+  demo.mark();
+  await killed.kill();
+  await demo.waitForRows(ROWS);
+  const { gapMs, writer } = demo;
+  const after = await demo.waitForView(
+    "another node is the primary",
+    ({ primary }) => (primary?.epoch ?? 0) > (before?.epoch ?? 0),
+  );
+  await say(
+    `Node ${after.primary?.id} has taken over; bringing node ${killed.id} back`,
+  );
+  const returnedMs = performance.now();
+  killed.start();
+  const last = await demo.waitForView(
+    `node ${killed.id} streams again`,
+    isDemoHealthy,
+  );
+  const backMs = since(returnedMs);
+  await writer.stop();
+  const [primary, returned] = await verifyServers(demo, killed);
+  const problems = [
+    ...problemsOf("the primary", primary),
+    ...problemsOf(`node ${killed.id}, which came back,`, returned),
+  ];
+  return {
+    ok: problems.length === 0,
+    problems,
+    postgresql: demo.postgres.words,
+    writable_ms: Math.round(demo.writableMs),
+    whole_ms: wholeMs,
+    write_gap_ms: Math.round(gapMs),
+    back_ms: backMs,
+    total_ms: since(startedMs),
+    killed: killed.id,
+    primary: last.primary?.id ?? 0,
+    epoch: last.primary?.epoch ?? 0,
+    rows_acknowledged: writer.acknowledged,
+    rows_doubtful: writer.doubtful.length,
+    rows_lost: primary.lost,
+    rows_twice: primary.twice,
+  };
+}
+
+/** Formats a report as text. */
+export function reportLines(
+  report: DemoCheckReport,
+  paint: Paint,
+): string[] {
+  const rows = [
+    [
+      "start of three nodes until the first row",
+      formatSeconds(report.writable_ms),
+    ],
+    ["start until both standbys streamed", formatSeconds(report.whole_ms)],
+    [
+      `node ${report.killed} killed: longest time without writes`,
+      formatSeconds(report.write_gap_ms),
+    ],
+    [
+      `node ${report.killed} started until it streamed again`,
+      formatSeconds(report.back_ms),
+    ],
+    ["total time", formatSeconds(report.total_ms)],
+    ["rows acknowledged", String(report.rows_acknowledged)],
+    [
+      "rows with an unknown outcome",
+      String(report.rows_doubtful),
+    ],
+    ["acknowledged rows lost", String(report.rows_lost)],
+    ["duplicate rows", String(report.rows_twice)],
+  ];
+  const verdict = report.ok
+    ? paint(
+      "green",
+      `As promised: node ${report.primary} is the primary, in epoch ${report.epoch}`,
+    )
+    : paint("red", `Not as promised: ${report.problems.join("; ")}`);
+  return [
+    `pgraft demo --check, ${report.postgresql}`,
+    "",
+    ...tableLines(["WHAT", "FIGURE"], rows, paint),
+    "",
+    verdict,
+  ];
+}
+
+/** Prints a report, and returns the exit code. */
+export async function printReport(
+  report: DemoCheckReport,
+  json: boolean,
+  io: Io,
+): Promise<number> {
+  await io.out(
+    json
+      ? await formatData("json", report)
+      : `${reportLines(report, createPaint(io.color)).join("\n")}\n`,
+  );
+  return report.ok ? EXIT.ok : EXIT.failure;
+}
+
+/** Starts a demo, calls `run`, and always cleans up afterwards. */
+async function withDemo<T>(
+  options: LabOptions,
+  { signal, hurry }: StopListener,
+  run: (demo: Demo) => Promise<T>,
+): Promise<T> {
+  const { say } = options;
+  using portMarks = new DisposableStack();
+  await using stack = new AsyncDisposableStack();
+  const root = await createLabDirectory();
+  stack.defer(() =>
+    removeLabDirectory(root).catch((error) => say(messageOf(error)))
+  );
+  hurry.addEventListener(
+    "abort",
+    () => signalAll(() => processesUsing(root), "SIGKILL"),
+  );
+  for (const swept of await removeStaleDirectories(root)) {
+    await say(`Cleared away ${swept}, left by a demo that was killed`);
+  }
+  const demo = new Demo(
+    root,
+    await findLabPostgres(root, options),
+    signal,
+    portMarks,
+  );
+  signal.throwIfAborted();
+  stack.defer(() => demo.stop(say));
+  await demo.start(say);
+  return await run(demo);
+}
+
+/** Runs `pgraft demo`, and returns the exit code. */
+export async function runDemo(
+  { check, json, major }: {
+    readonly check: boolean;
+    readonly json: boolean;
+    readonly major: number | null;
+  },
+  io: Io,
+): Promise<number> {
+  const startedMs = performance.now();
+  using stop = new StopListener();
+  // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
+  // cleans up after its terminal was closed.
+  const say = (line: string): Promise<void> =>
+    io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(
+      () => {},
+    );
+  try {
+    const report = await withDemo(
+      { major, say },
+      stop,
+      async (demo) =>
+        check
+          ? await checkDemo(demo, startedMs, say)
+          : await new LiveDemo(demo, io).run(),
+    );
+    if (!report) await say(CLEANED_UP);
+    if (stop.failure) throw stop.failure;
+    if (report) return await printReport(report, json, io);
+    return stop.signal.aborted ? EXIT.interrupted : EXIT.ok;
+  } catch (error) {
+    if (stop.isInterrupted) {
+      await say(CLEANED_UP);
+      return EXIT.interrupted;
+    }
+    if (json) {
+      await io.out(
+        await formatData("json", {
+          ok: false,
+          problems: [messageOf(stop.failure ?? error)],
+        }),
+      );
+    } else await io.err(stop.explain(error));
+    return EXIT.failure;
+  }
+}
