@@ -82,6 +82,57 @@ export function varintSize(value: number): number {
   return size;
 }
 
+/**
+ * A read cursor. Reading past the end or invalid data sets `failed` and returns a zero value, so a decoder needs to
+ * check only once, at its end.
+ */
+export interface VarintReader {
+  readonly data: Uint8Array;
+  at: number;
+  failed: boolean;
+}
+
+export function createVarintReader(data: Uint8Array): VarintReader {
+  return { data, at: 0, failed: false };
+}
+
+export function readByte(reader: VarintReader): number {
+  const byte = reader.data[reader.at];
+  if (byte === undefined) reader.failed = true;
+  else reader.at += 1;
+  return byte ?? 0;
+}
+
+/** Reads a number that {@linkcode writeVarint} wrote. */
+export function readVarint(reader: VarintReader): number {
+  let value = 0;
+  let scale = 1;
+  while (scale <= 2 ** 49) {
+    const byte = readByte(reader);
+    value += (byte & 0x7f) * scale;
+    if (byte < 0x80) {
+      if (value <= Number.MAX_SAFE_INTEGER) return value;
+      break;
+    }
+    scale *= 128;
+  }
+  reader.failed = true;
+  return 0;
+}
+
+/** Reads bytes with a varint of their length before them, as a view of the input. */
+export function readBytes(reader: VarintReader): Uint8Array {
+  const length = readVarint(reader);
+  reader.failed ||= reader.at + length > reader.data.length;
+  if (reader.failed) return new Uint8Array();
+  return reader.data.subarray(reader.at, reader.at += length);
+}
+
+/** Whether all bytes were read without an error. */
+export function isFullyRead(reader: VarintReader): boolean {
+  return !reader.failed && reader.at === reader.data.length;
+}
+
 /** Allocates small arrays one after another from large buffers, so that arrays of similar lifetime share a buffer. */
 export interface Slab {
   /** Returns an array of zeros. */
@@ -147,4 +198,26 @@ export function encodeJson(value: unknown): Uint8Array<ArrayBuffer> {
 /** Decodes what {@linkcode encodeJson} made. Nothing is validated, so it is only for what pgraft wrote itself. */
 export function decodeJson<T>(bytes: Uint8Array): T {
   return JSON.parse(new TextDecoder().decode(bytes));
+}
+
+/** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
+export async function* chunksOf(
+  { body }: Body,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  if (body === null) return;
+  const reader = body.getReader();
+  const cancel = (): Promise<void> => reader.cancel().catch(() => {});
+  // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
+  signal.addEventListener("abort", cancel);
+  try {
+    while (!signal.aborted) {
+      const { done, value } = await reader.read();
+      if (done || signal.aborted) break;
+      yield value;
+    }
+    signal.throwIfAborted();
+  } finally {
+    await cancel();
+  }
 }

@@ -4,7 +4,7 @@ import { currentUserAndGroup } from "./processes.ts";
 /** The files that no connection may take: those of Raft's log, the agent, backups and outgoing connections. */
 const RESERVED_FILES = 512;
 const MAX_API_FILES = 4096;
-const MAX_PEER_FILES = 512;
+const MAX_PEER_FILES = 2048;
 const MAX_BRIDGE_FILES = 512;
 
 /**

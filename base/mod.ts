@@ -16,7 +16,6 @@ export * from "./lsn.ts";
 export * from "./ports.ts";
 export * from "./processes.ts";
 export * from "./random.ts";
-export * from "./raw_response.ts";
 export * from "./sequence_map.ts";
 export * from "./text.ts";
 export * from "./units.ts";

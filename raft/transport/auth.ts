@@ -39,9 +39,10 @@ export interface SignedRequest {
 export interface Responder {
   readonly nodeId: NodeId;
   readonly incarnation: Incarnation;
+  /** A random id, new at every process start. */
   readonly bootId: string;
-  /** The response body; absent for a stream's hello. */
-  readonly content?: Uint8Array;
+  /** The response body; null for a streamed one. */
+  readonly content: Uint8Array | null;
 }
 
 /** The proof that authenticates a request or a response. */
@@ -71,8 +72,6 @@ type PeerAuthResult =
 /**
  * The signed content of the response to a removed node. It includes the configuration index of the request, so an
  * attacker who alters that index cannot convince a member that it was removed.
- *
- * @param claim The node's request.
  */
 export function removedContent(
   { configurationIndex }: SignedRequest,
@@ -80,35 +79,6 @@ export function removedContent(
   return encode(["removed", configurationIndex]);
 }
 
-/** Authenticates requests and responses between peers. */
-export interface Authenticator {
-  /** The index of this node's latest configuration if that lists this node, otherwise 0. */
-  configurationIndex(): Index;
-  /** Issues a short-lived, single-use challenge. */
-  challenge(): string;
-  /** Signs a request. */
-  signRequest(signedRequest: SignedRequest): AuthProof;
-  /** Verifies a request's proof and consumes its challenge. */
-  verifyRequest(signedRequest: SignedRequest, proof: AuthProof): PeerAuthResult;
-  /** Signs the response to an authenticated request. */
-  signResponse(signedRequest: SignedRequest, responder: Responder): AuthProof;
-  /**
-   * Signs the response to an unauthenticated caller, with the keys only. An HMAC would let the caller test guesses of
-   * the secret offline.
-   */
-  signWithKeysOnly(
-    signedRequest: SignedRequest,
-    responder: Responder,
-  ): AuthProof;
-  /** Verifies a response's proof. */
-  verifyResponse(
-    signedRequest: SignedRequest,
-    responder: Responder,
-    proof: AuthProof,
-  ): boolean;
-}
-
-/** Options for {@linkcode createAuthenticator}. */
 interface AuthenticatorOptions {
   /** Returns the cluster secret. */
   readonly secret: () => Uint8Array;
@@ -119,181 +89,160 @@ interface AuthenticatorOptions {
   readonly maxUsedChallenges: number;
 }
 
+/**
+ * Authenticates requests and responses by HMAC-SHA-256 with the cluster secret and, if members have keys, signatures.
+ * A listed member is believed by its signature alone. The HMAC serves only where no key is known yet: in founding and
+ * joining. The sender cannot know whether it is listed, so it sends both.
+ *
+ * A request answers a challenge from the server, so the clocks need not be synchronized.
+ */
+export class Authenticator {
+  readonly #options: AuthenticatorOptions;
+  readonly #processKey = randomBytes(32);
+  /** The used challenges, until they expire. Only an authenticated caller can use one. */
+  readonly #expiryOfUsed = new Map<string, number>();
+
+  constructor(options: AuthenticatorOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Issues a short-lived, single-use challenge. It carries its time and an HMAC under a key of this process. So
+   * issuing needs no memory, and a flood cannot evict other callers' challenges.
+   */
+  challenge(): string {
+    const nonce = randomBytes(16).toString("hex");
+    const issued = String(Math.ceil(this.#options.clock.nowMs()));
+    return `${nonce}.${issued}.${
+      mac(this.#processKey, encode([nonce, issued]))
+    }`;
+  }
+
+  signRequest(request: SignedRequest): AuthProof {
+    return this.#prove(requestData(request));
+  }
+
+  signResponse(request: SignedRequest, responder: Responder): AuthProof {
+    return this.#prove(responseData(request, responder));
+  }
+
+  /** Verifies a request's proof and consumes its challenge. */
+  verifyRequest(request: SignedRequest, proof: AuthProof): PeerAuthResult {
+    const verdict = this.#identify(request, proof);
+    if (verdict === "unknown_member") this.#options.keys?.onUnknownPeer();
+    if (verdict !== "member" && verdict !== "newcomer") return verdict;
+    return this.#consume(request.challenge) ?? verdict;
+  }
+
+  verifyResponse(
+    request: SignedRequest,
+    responder: Responder,
+    proof: AuthProof,
+  ): boolean {
+    const { secret, keys } = this.#options;
+    const data = responseData(request, responder);
+    const member = keys?.memberOf(responder.nodeId);
+    if (!member) return equal(proof.mac, mac(secret(), data));
+    const isOwn = member.incarnation === responder.incarnation &&
+      isSignedBy(member.key, data, proof.signature);
+    if (!isOwn) keys?.onUnknownPeer();
+    return isOwn;
+  }
+
+  #prove(data: Uint8Array): AuthProof {
+    const { secret, keys } = this.#options;
+    return { mac: mac(secret(), data), signature: keys?.sign(data) ?? "" };
+  }
+
+  #identify(request: SignedRequest, proof: AuthProof): PeerAuthResult {
+    const { secret, keys } = this.#options;
+    const member = keys?.memberOf(request.from);
+    const data = requestData(request);
+    // Former members know the secret too, so a member must sign.
+    if (member?.incarnation === request.incarnation) {
+      return isSignedBy(member.key, data, proof.signature)
+        ? "member"
+        : "wrong_key";
+    }
+    // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
+    const knowsMembers = keys !== null && keys.index() > 0;
+    if (knowsMembers && request.configurationIndex > 0) {
+      const isNewer = keys.index() >= request.configurationIndex;
+      return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
+    }
+    if (!equal(proof.mac, mac(secret(), data))) return "wrong_secret";
+    return keys === null ? "member" : "newcomer";
+  }
+
+  /** Returns why a challenge can't be used, or null. */
+  #consume(challenge: string): "stale_challenge" | "busy" | null {
+    const { clock, challengeMs, maxUsedChallenges } = this.#options;
+    const nowMs = clock.nowMs();
+    const [nonce = "", issued = "", seal = ""] = challenge.split(".");
+    const isFresh =
+      equal(seal, mac(this.#processKey, encode([nonce, issued]))) &&
+      nowMs - Number(issued) <= challengeMs;
+    if (!isFresh) return "stale_challenge";
+    for (const [used, expiresAtMs] of this.#expiryOfUsed) {
+      if (expiresAtMs >= nowMs) break;
+      this.#expiryOfUsed.delete(used);
+    }
+    if (this.#expiryOfUsed.has(challenge)) return "stale_challenge";
+    if (this.#expiryOfUsed.size >= maxUsedChallenges) return "busy";
+    this.#expiryOfUsed.set(challenge, nowMs + challengeMs);
+    return null;
+  }
+}
+
 function equal(given: string, expected: string): boolean {
   const a = Buffer.from(given);
   const b = Buffer.from(expected);
   return a.length === b.length && timingSafeEqual(a, b);
 }
 
-type Parts = readonly (string | number)[];
-
-function mac(key: Uint8Array, parts: Parts): string {
-  // JSON delimits the parts unambiguously.
-  return createHmac("sha256", key).update(JSON.stringify(parts)).digest("hex");
+function mac(key: Uint8Array, data: Uint8Array): string {
+  return createHmac("sha256", key).update(data).digest("hex");
 }
 
-function encode(parts: Parts): Uint8Array {
+function sha256(data: Uint8Array): string {
+  return createHash("sha256").update(data).digest("hex");
+}
+
+/** JSON delimits the parts unambiguously. */
+function encode(parts: readonly (string | number)[]): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(parts));
 }
 
-function partsOf(signedRequest: SignedRequest): (string | number)[] {
-  return [
-    signedRequest.method,
-    signedRequest.path,
-    signedRequest.clusterId,
-    signedRequest.from,
-    signedRequest.incarnation,
-    signedRequest.bootId,
-    signedRequest.to,
-    signedRequest.nonce,
-    signedRequest.challenge,
-    signedRequest.version,
-    signedRequest.configurationIndex,
-    createHash("sha256").update(signedRequest.body).digest("hex"),
-  ];
+function requestData(request: SignedRequest): Uint8Array {
+  return encode([
+    "pgraft request",
+    request.method,
+    request.path,
+    request.clusterId,
+    request.from,
+    request.incarnation,
+    request.bootId,
+    request.to,
+    request.nonce,
+    request.challenge,
+    request.version,
+    request.configurationIndex,
+    sha256(request.body),
+  ]);
 }
 
-function requestParts(signedRequest: SignedRequest): Parts {
-  return ["pgraft request", ...partsOf(signedRequest)];
-}
-
-function responseParts(
-  signedRequest: SignedRequest,
-  responder: Responder,
-): Parts {
-  const { nodeId, incarnation, bootId, content } = responder;
-  const said = content ? createHash("sha256").update(content) : null;
-  const parts = [nodeId, incarnation, bootId, ...partsOf(signedRequest)];
-  return ["pgraft answer", ...parts, said?.digest("hex") ?? ""];
-}
-
-/**
- * Creates the issuer of single-use challenges.
- *
- * A challenge carries its issue time and an HMAC under a per-process key. Issuing needs no memory, so a flood cannot
- * evict other callers' challenges. Only used challenges are stored, until they expire, and only an authenticated
- * caller can use one.
- */
-function createChallenges(
-  { clock, challengeMs, maxUsedChallenges }: AuthenticatorOptions,
-): {
-  issue(): string;
-  use(challenge: string): "fresh" | "stale_challenge" | "busy";
-} {
-  const processKey = randomBytes(32);
-  const expiryOfUsed = new Map<string, number>();
-
-  function isFresh(challenge: string): boolean {
-    const [nonce = "", issued = "", seal = ""] = challenge.split(".");
-    if (!equal(seal, mac(processKey, [nonce, issued]))) return false;
-    return clock.nowMs() - Number(issued) <= challengeMs;
-  }
-
-  function forgetExpired(): void {
-    for (const [challenge, expiresAtMs] of expiryOfUsed) {
-      if (expiresAtMs >= clock.nowMs()) return;
-      expiryOfUsed.delete(challenge);
-    }
-  }
-
-  function use(challenge: string): "fresh" | "stale_challenge" | "busy" {
-    if (!isFresh(challenge)) return "stale_challenge";
-    forgetExpired();
-    if (expiryOfUsed.has(challenge)) return "stale_challenge";
-    if (expiryOfUsed.size >= maxUsedChallenges) return "busy";
-    expiryOfUsed.set(challenge, clock.nowMs() + challengeMs);
-    return "fresh";
-  }
-
-  return {
-    issue: () => {
-      const nonce = randomBytes(16).toString("hex");
-      const issued = String(Math.ceil(clock.nowMs()));
-      return `${nonce}.${issued}.${mac(processKey, [nonce, issued])}`;
-    },
-    use,
-  };
-}
-
-/**
- * Creates an authenticator that uses HMAC-SHA-256 with the cluster secret and, if members have keys, signatures.
- * A listed member is believed by its signature alone. The HMAC serves only where no key is known yet: in founding and
- * joining. The sender cannot know whether it is listed, so it sends both.
- *
- * A request answers a challenge from the server, so the clocks need not be synchronized.
- *
- * @param options The secret, the keys and the limits.
- * @returns The authenticator.
- */
-export function createAuthenticator(
-  options: AuthenticatorOptions,
-): Authenticator {
-  const { secret, keys } = options;
-  const challenges = createChallenges(options);
-
-  function prove(parts: Parts): AuthProof {
-    const signature = keys?.sign(encode(parts)) ?? "";
-    return { mac: mac(secret(), parts), signature };
-  }
-
-  return {
-    configurationIndex: () => keys?.ownIndex() ?? 0,
-    challenge: challenges.issue,
-    signRequest: (signedRequest) => prove(requestParts(signedRequest)),
-    verifyRequest: (signedRequest, proof) => {
-      const verdict = identifyPeer(options, signedRequest, proof);
-      if (verdict === "unknown_member") keys?.onUnknownPeer();
-      if (verdict !== "member" && verdict !== "newcomer") return verdict;
-      const used = challenges.use(signedRequest.challenge);
-      return used === "fresh" ? verdict : used;
-    },
-    signResponse: (signedRequest, responder) =>
-      prove(responseParts(signedRequest, responder)),
-    signWithKeysOnly: (signedRequest, responder) => {
-      const signature =
-        keys?.sign(encode(responseParts(signedRequest, responder))) ?? "";
-      return { mac: "", signature };
-    },
-    verifyResponse: (signedRequest, responder, proof) => {
-      const parts = responseParts(signedRequest, responder);
-      const member = keys?.memberOf(responder.nodeId) ?? null;
-      if (member === null) return hasValidMac(secret(), proof, parts);
-      const isOwn = member.incarnation === responder.incarnation &&
-        isSignedBy(member.key, encode(parts), proof.signature);
-      if (!isOwn) keys?.onUnknownPeer();
-      return isOwn;
-    },
-  };
-}
-
-function identifyPeer(
-  { secret, keys }: AuthenticatorOptions,
-  signedRequest: SignedRequest,
-  proof: AuthProof,
-): PeerAuthResult {
-  const member = keys?.memberOf(signedRequest.from) ?? null;
-  const parts = requestParts(signedRequest);
-  // Former members know the secret too, so a member must sign.
-  if (member?.incarnation === signedRequest.incarnation) {
-    const isOwn = isSignedBy(member.key, encode(parts), proof.signature);
-    return isOwn ? "member" : "wrong_key";
-  }
-  // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
-  const knowsMembers = keys !== null && keys.index() > 0;
-  if (knowsMembers && signedRequest.configurationIndex > 0) {
-    const isNewer = keys.index() >= signedRequest.configurationIndex;
-    return isNewer && keys.isCommitted() ? "removed" : "unknown_member";
-  }
-  if (!hasValidMac(secret(), proof, parts)) return "wrong_secret";
-  return keys === null ? "member" : "newcomer";
-}
-
-function hasValidMac(
-  secret: Uint8Array,
-  proof: AuthProof,
-  parts: Parts,
-): boolean {
-  return equal(proof.mac, mac(secret, parts));
+function responseData(
+  request: SignedRequest,
+  { nodeId, incarnation, bootId, content }: Responder,
+): Uint8Array {
+  return encode([
+    "pgraft answer",
+    nodeId,
+    incarnation,
+    bootId,
+    sha256(requestData(request)),
+    content ? sha256(content) : "",
+  ]);
 }
 
 /** A member's incarnation and key in the configuration. */
@@ -344,26 +293,14 @@ export function isPublicKey(value: unknown): boolean {
   return typeof value === "string" && /^[\w-]{43}$/.test(value);
 }
 
-/**
- * Signs with several key pairs.
- *
- * @param pairs The pairs.
- * @param data The data to sign.
- * @returns The signatures as one text.
- */
+/** Returns the signatures of several key pairs as one text. */
 export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
   return pairs
     .map(({ privateKey }) => sign(null, data, privateKey).toString("base64url"))
     .join(",");
 }
 
-/**
- * Whether one of the signatures is valid for a key.
- *
- * @param key The public key.
- * @param data The signed data.
- * @param signatures Untrusted text in the format of {@linkcode signWith}.
- */
+/** Whether an untrusted text of {@linkcode signWith} has a signature that is valid for a public key. */
 function isSignedBy(
   key: string,
   data: Uint8Array,
@@ -373,14 +310,15 @@ function isSignedBy(
     const jwk = { kty: "OKP", crv: "Ed25519", x: key };
     const publicKey = createPublicKey({ key: jwk, format: "jwk" });
     return signatures.split(",", MAX_KEY_PAIRS).some((text) =>
-      verify(null, data, publicKey, fromBase64(text))
+      verify(
+        null,
+        data,
+        publicKey,
+        Uint8Array.fromBase64(text, { alphabet: "base64url" }),
+      )
     );
   } catch {
     // The key or a signature is malformed.
     return false;
   }
-}
-
-function fromBase64(text: string): Uint8Array {
-  return Uint8Array.fromBase64(text, { alphabet: "base64url" });
 }

@@ -1,10 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
-import {
-  type Authenticator,
-  createAuthenticator,
-  type SignedRequest,
-} from "./auth.ts";
+import { Authenticator, type SignedRequest } from "./auth.ts";
 
 const MAX_USED = 3;
 const NOTHING = { mac: "", signature: "" };
@@ -18,7 +14,7 @@ function fixture(secret = "the secret"): {
     nowMs: () => nowMs,
     after: () => ({ cancel: () => {} }),
   };
-  const auth = createAuthenticator({
+  const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
     keys: null,
     clock,
@@ -31,7 +27,7 @@ function fixture(secret = "the secret"): {
 function claimFor(auth: Authenticator): SignedRequest {
   return {
     method: "GET",
-    path: "/raft/v1/stream/main",
+    path: "/raft/v1/stream",
     clusterId: "c",
     from: 1,
     incarnation: 5,
@@ -102,7 +98,7 @@ Deno.test("verifyRequest() refuses a challenge of another process", () => {
 Deno.test("verifyRequest() refuses a claim of which anything has changed", async (t) => {
   const changes: Partial<SignedRequest>[] = [
     { method: "POST" },
-    { path: "/raft/v1/stream/bulk" },
+    { path: "/raft/v1/message" },
     { clusterId: "d" },
     { from: 3 },
     { incarnation: 6 },
@@ -140,7 +136,7 @@ Deno.test("verifyRequest() remembers a bounded number of used challenges, each u
 Deno.test("verifyResponse() believes only who knows the secret, about this request alone", () => {
   const { auth } = fixture();
   const signedRequest = claimFor(auth);
-  const server = { nodeId: 2, incarnation: 9, bootId: "s" };
+  const server = { nodeId: 2, incarnation: 9, bootId: "s", content: null };
   const proof = auth.signResponse(signedRequest, server);
   assert(auth.verifyResponse(signedRequest, server, proof));
   assert(

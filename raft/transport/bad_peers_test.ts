@@ -1,11 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
+import { once } from "node:events";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
-  authenticatorOf,
   introduce,
-  proveHello,
+  proveStream,
   SHORT_TIMEOUTS,
   startTransportNode,
   type TransportTestNode,
@@ -13,23 +13,8 @@ import {
   untilTransport,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
-import { encodeFrames } from "./codec.ts";
-import type { HelloFrame } from "./frame.ts";
-import {
-  CHALLENGE_PATH,
-  VERSION_HEADER,
-  WIRE_VERSION,
-} from "./peer_protocol.ts";
-
-const HELLO: HelloFrame = {
-  type: "hello",
-  clusterId: "cluster-a",
-  nodeId: 9,
-  incarnation: 1,
-  bootId: "b",
-  proof: "",
-  signature: "",
-};
+import { encodeFrame } from "./codec.ts";
+import { CHALLENGE_PATH, VERSION_HEADER, WIRE_VERSION } from "./protocol.ts";
 
 /** Stands for node 9: answers every opening with these bytes. */
 interface FakePeer {
@@ -38,11 +23,8 @@ interface FakePeer {
   close(): Promise<void>;
 }
 
-/** Makes a hello that is proved. */
-type Greet = (changes?: Partial<HelloFrame>) => HelloFrame;
-
 function fakePeer(
-  answer: (greet: Greet) => ReadableStream<Uint8Array<ArrayBuffer>>,
+  answer: (request: Request) => Response | Promise<Response>,
   version = WIRE_VERSION,
 ): FakePeer {
   const port = freePort();
@@ -61,9 +43,7 @@ function fakePeer(
         return new Response(null, { status: 204, headers });
       }
       openings += 1;
-      return new Response(
-        answer((changes) => proveHello(request, { ...HELLO, ...changes })),
-      );
+      return answer(request);
     },
   );
   return {
@@ -76,15 +56,15 @@ function fakePeer(
   };
 }
 
-/** A body that goes on after its bytes, as a stream does. */
-function openBody(
-  ...chunks: readonly Uint8Array<ArrayBuffer>[]
-): ReadableStream<Uint8Array<ArrayBuffer>> {
-  return new ReadableStream({
-    start: (controller) => {
-      for (const chunk of chunks) controller.enqueue(chunk);
-    },
+/** Accepts a stream, which stays open after these bytes. */
+function streamOf(
+  headers: Record<string, string>,
+  bytes?: Uint8Array,
+): Response {
+  const body = new ReadableStream({
+    start: (controller) => bytes && controller.enqueue(bytes),
   });
+  return new Response(body, { headers });
 }
 
 /** Two nodes that talk, one of which also has the fake for a peer. */
@@ -124,36 +104,20 @@ function noise(length: number, seed: number): Uint8Array<ArrayBuffer> {
   return Uint8Array.from({ length }, () => random.next() * 256);
 }
 
-const BAD_STREAMS: readonly [
-  string,
-  (hello: HelloFrame) => Uint8Array<ArrayBuffer>[],
-][] = [
-  ["garbage", () => [noise(5000, 1)]],
-  ["garbage after its hello", (hello) => [
-    encodeFrames([hello]),
-    Uint8Array.of(0, 0, 0, 2, 99, 99),
-  ]],
-  ["an oversized frame", (hello) => [
-    encodeFrames([hello]),
-    Uint8Array.of(0x7f, 0xff, 0xff, 0xff, 20),
-  ]],
-  ["a message before its hello", () => [
-    encodeFrames([{ type: "message", message: message("vote", 9) }]),
-  ]],
-  ["a message of another node", (hello) => [
-    encodeFrames([hello]),
-    encodeFrames([{ type: "message", message: message("vote", 2) }]),
-  ]],
-  ["a message to another node", (hello) => [
-    encodeFrames([hello, { type: "message", message: message("vote", 9, 5) }]),
-  ]],
-  ["a second hello", (hello) => [encodeFrames([hello, hello])]],
+const BAD_STREAMS: readonly [string, Uint8Array][] = [
+  ["garbage", noise(5000, 1)],
+  ["an unknown frame", Uint8Array.of(0, 0, 0, 2, 99, 99)],
+  ["an oversized frame", Uint8Array.of(0x7f, 0xff, 0xff, 0xff, 20)],
+  ["a message of another node", encodeFrame(message("vote", 2))],
+  ["a message to another node", encodeFrame(message("vote", 9, 5))],
 ];
 
 Deno.test("createHttpTransport() drops a stream that carries what it must not, and tries again", async (t) => {
-  for (const [what, chunks] of BAD_STREAMS) {
+  for (const [what, bytes] of BAD_STREAMS) {
     await t.step(what, async () => {
-      const fake = fakePeer((greet) => openBody(...chunks(greet())));
+      const fake = fakePeer((request) =>
+        streamOf(proveStream(request, "b"), bytes)
+      );
       await besideFake(fake, async (victim) => {
         await untilTransport("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
@@ -163,7 +127,7 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
 });
 
 Deno.test("createHttpTransport() drops a stream that falls silent, and tries again", async () => {
-  const fake = fakePeer((greet) => openBody(encodeFrames([greet()])));
+  const fake = fakePeer((request) => streamOf(proveStream(request, "b")));
   await besideFake(fake, async (victim) => {
     await untilTransport("it was opened again", () => fake.openings() >= 2);
     assert(!victim.evidence.includes("gone 9"));
@@ -171,8 +135,10 @@ Deno.test("createHttpTransport() drops a stream that falls silent, and tries aga
 });
 
 Deno.test("createHttpTransport() gives up an opening that is never answered", async () => {
-  const fake = fakePeer(() => openBody());
-  const node = await startTransportNode(1, { limits: { openTimeoutMs: 30 } });
+  const fake = fakePeer(({ signal }) =>
+    once(signal, "abort").then(() => new Response())
+  );
+  const node = await startTransportNode(1, { limits: { openTimeoutMs: 200 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
     await untilTransport("it was opened again", () => fake.openings() >= 3);
@@ -209,7 +175,7 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
       node.transport.address(),
       "address",
     );
-    for (const line of ["GET /raft/v1/stream/main", "POST /raft/v1/message"]) {
+    for (const line of ["GET /raft/v1/stream", "POST /raft/v1/message"]) {
       using connection = await Deno.connect({ hostname, port });
       const text = `${line} HTTP/1.1\r\nHost: (a: b\r\n\r\n`;
       await connection.write(new TextEncoder().encode(text));
@@ -224,7 +190,7 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
 for (const version of [2, WIRE_VERSION + 1]) {
   Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
     const fake = fakePeer(
-      (greet) => openBody(encodeFrames([greet()])),
+      (request) => streamOf(proveStream(request, "b")),
       version,
     );
     const node = await startTransportNode(1);
@@ -240,12 +206,9 @@ for (const version of [2, WIRE_VERSION + 1]) {
 }
 
 Deno.test("createHttpTransport() believes no server that does not know the secret", async () => {
-  const forger = authenticatorOf(new TextEncoder().encode("a guess"));
-  const fake = fakePeer(() =>
-    openBody(encodeFrames([
-      { ...HELLO, proof: forger.challenge() },
-      { type: "message", message: message("vote", 9) },
-    ]))
+  const guess = new TextEncoder().encode("a guess");
+  const fake = fakePeer((request) =>
+    streamOf(proveStream(request, "b", guess), encodeFrame(message("vote", 9)))
   );
   const node = await startTransportNode(1);
   try {
@@ -261,10 +224,9 @@ Deno.test("createHttpTransport() believes no server that does not know the secre
 
 Deno.test("createHttpTransport() tells that another process answers in a peer's place", async () => {
   let boots = 0;
-  const fake = fakePeer((greet) => {
-    boots += 1;
-    return openBody(encodeFrames([greet({ bootId: `boot ${boots}` })]));
-  });
+  const fake = fakePeer((request) =>
+    streamOf(proveStream(request, `boot ${++boots}`))
+  );
   const node = await startTransportNode(1, {
     limits: { ...SHORT_TIMEOUTS, silenceMs: 60 },
   });

@@ -5,7 +5,7 @@ import {
   untilTransport,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
-import { HandshakeRefusedError } from "./peer_protocol.ts";
+import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
 const PIECE = new Uint8Array(64 * 1024).fill(7);

@@ -7,9 +7,8 @@ import {
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import {
-  type Authenticator,
+  Authenticator,
   type AuthProof,
-  createAuthenticator,
   createKeyPair,
   type ListedMember,
   type MemberKeys,
@@ -17,41 +16,33 @@ import {
   type SignedRequest,
   signWith,
 } from "./auth.ts";
-import { encodeFrames } from "./codec.ts";
-import { FRAME_HEADER_BYTES, type HelloFrame } from "./frame.ts";
-import { createPeerHandler, type PeerHandlerOptions } from "./handler.ts";
-import {
-  createOutgoingStream,
-  createSendQueue,
-  type OutgoingStream,
-} from "./outgoing_stream.ts";
+import { encodeFrame, FRAME_HEADER_BYTES } from "./codec.ts";
+import { PeerHandler, type PeerHandlerOptions } from "./handler.ts";
 import {
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
   DOWNLOAD_PATH,
   limitsFrom,
   MESSAGE_PATH,
+  type PeerContext,
   randomToken,
   readProof,
   REFUSAL_HEADER,
+  type ServePeer,
   signedRequestHeaders,
   STREAM_PATH,
   WIRE_VERSION,
-} from "./peer_protocol.ts";
+} from "./protocol.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
-const HERE: Deno.ServeHandlerInfo = {
-  remoteAddr: { transport: "tcp", hostname: "127.0.0.1", port: 40_000 },
-  completed: Promise.resolve(),
-};
-
+const HERE = { host: "127.0.0.1" };
 const NOTHING: AuthProof = { mac: "", signature: "" };
 
 interface Fixture {
-  readonly handler: Deno.ServeHandler;
+  readonly handler: ServePeer;
   readonly authenticator: Authenticator;
   readonly messages: Message[];
-  readonly opened: string[];
+  readonly opened: number[];
 }
 
 function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
@@ -60,40 +51,36 @@ function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
   );
 }
 
-function outletOf(hello: HelloFrame): OutgoingStream {
-  const { maxBulkQueueBytes: maxBytes, maxQueueMessages: maxMessages } = LIMITS;
-  return createOutgoingStream({
-    hello,
-    readerBootId: "b",
-    queue: createSendQueue({ maxBytes, maxMessages, maxUrgentMessages: 1 }),
-    maxChunkBytes: LIMITS.maxChunkBytes,
-    onClosed: () => {},
-  });
-}
-
 function fixture(
   authenticator = authenticatorOf(TEST_SECRET),
-  more: Partial<PeerHandlerOptions> = {},
+  { keys = null, ...more }: Partial<
+    PeerHandlerOptions & Pick<PeerContext, "keys">
+  > = {},
 ): Fixture {
   const messages: Message[] = [];
-  const opened: string[] = [];
-  const handler = createPeerHandler({
+  const opened: number[] = [];
+  const { serve: handler } = new PeerHandler({
     self: { clusterId: "c", nodeId: 2, incarnation: 9, bootId: "b" },
     authenticator,
-    names: new Set(["node2"]),
+    keys,
     limits: LIMITS,
     clock: systemClock(),
+    random: seededRandom(1),
+  }, {
+    names: ["node2"],
     isServing: () => true,
-    openOutgoingStream: ({ from: peer }, channel, hello) => {
-      opened.push(`${peer} ${channel}`);
-      return peer === 999 ? null : outletOf(hello);
-    },
+    peerOf: (id) =>
+      id === 999 ? null : {
+        acceptStream: () => {
+          opened.push(id);
+          return new ReadableStream();
+        },
+        receive: (message) => messages.push(message),
+      },
     onCall: (name, body) =>
       Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
     onDownload: (name) =>
       Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
-    onMessage: (message) => messages.push(message),
-    keys: null,
     ...more,
   });
   return { handler, authenticator, messages, opened };
@@ -107,7 +94,7 @@ async function claimBy(
   const response = await handler(new Request(url), HERE);
   return {
     method: "GET",
-    path: `${STREAM_PATH}main`,
+    path: STREAM_PATH,
     clusterId: "c",
     from: 1,
     incarnation: 5,
@@ -143,25 +130,30 @@ async function ask(
 function vote(from: number, to: number): Uint8Array {
   const options = { from, to, maxDataBytes: 0 };
   const message = sampleMessage(seededRandom(1), "vote", options);
-  return encodeFrames([{ type: "message", message }]).slice(FRAME_HEADER_BYTES);
+  return encodeFrame(message).slice(FRAME_HEADER_BYTES);
 }
 
-Deno.test("createPeerHandler() opens a stream for a peer that proves itself, once for each proof", async () => {
+Deno.test("PeerHandler opens a stream for a peer that proves itself, once for each proof", async () => {
   const node = fixture();
   const signedRequest = await claimBy(node);
   const proof = node.authenticator.signRequest(signedRequest);
   assertEquals(await ask(node, signedRequest, proof), [200, null]);
   assertEquals(await ask(node, signedRequest, proof), [401, "stale_challenge"]);
-  assertEquals(node.opened, ["1 main"]);
+  assertEquals(node.opened, [1]);
 });
 
-Deno.test("createPeerHandler() refuses openings, and says why", async (t) => {
+Deno.test("PeerHandler refuses openings, and says why", async (t) => {
   const cases: [string, Partial<SignedRequest>, number, string][] = [
     ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
     ["another node", { to: 3 }, 421, "wrong_node"],
     ["its own id", { from: 2 }, 421, "wrong_node"],
     ["no challenge", { challenge: "" }, 401, "stale_challenge"],
-    ["an unknown lane", { path: `${STREAM_PATH}side` }, 400, "malformed"],
+    [
+      "a path below the stream's",
+      { path: `${STREAM_PATH}/side` },
+      400,
+      "malformed",
+    ],
     ["an unknown path", { path: "/raft/v1/" }, 400, "malformed"],
     ["another method", { method: "PUT" }, 400, "malformed"],
     ["a node id beyond 1000", { from: 1001 }, 400, "malformed"],
@@ -190,7 +182,7 @@ Deno.test("createPeerHandler() refuses openings, and says why", async (t) => {
   }
 });
 
-Deno.test("createPeerHandler() refuses who does not know the secret", async () => {
+Deno.test("PeerHandler refuses who does not know the secret", async () => {
   const node = fixture();
   const signedRequest = await claimBy(node);
   const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(
@@ -202,7 +194,7 @@ Deno.test("createPeerHandler() refuses who does not know the secret", async () =
   assertEquals(node.opened, []);
 });
 
-Deno.test("createPeerHandler() answers no web page, also not under a name that leads here for a moment", async (t) => {
+Deno.test("PeerHandler answers no web page, also not under a name that leads here for a moment", async (t) => {
   const cases: [string, string, Record<string, string>, number][] = [
     ["its name", "node2", {}, 204],
     ["its name in capitals", "NODE2:7400", {}, 204],
@@ -226,11 +218,16 @@ Deno.test("createPeerHandler() answers no web page, also not under a name that l
   }
 });
 
-Deno.test("createPeerHandler() takes a message from whom it names, and no other body", async (t) => {
+Deno.test("PeerHandler takes a message from whom it names, and no other body", async (t) => {
   const cases: [string, Uint8Array, number][] = [
-    ["a message of the caller", vote(1, 2), 204],
+    ["a message of the caller", vote(1, 2), 200],
     ["a message of another node", vote(3, 2), 400],
     ["a message to another node", vote(1, 3), 400],
+    [
+      "a ping",
+      encodeFrame({ kind: "ping", sentAtUs: 1 }).slice(FRAME_HEADER_BYTES),
+      400,
+    ],
     ["noise", Uint8Array.of(99, 1, 2), 400],
     ["nothing", new Uint8Array(0), 400],
     ["too much", new Uint8Array(1001), 400],
@@ -243,12 +240,12 @@ Deno.test("createPeerHandler() takes a message from whom it names, and no other 
       const proof = node.authenticator.signRequest(signedRequest);
       const [answered] = await ask(node, signedRequest, proof);
       assertEquals(answered, status);
-      assertEquals(node.messages.length, status === 204 ? 1 : 0);
+      assertEquals(node.messages.length, status === 200 ? 1 : 0);
     });
   }
 });
 
-Deno.test("createPeerHandler() does not wait for a body for ever, and serves no more than its bound at once", async () => {
+Deno.test("PeerHandler does not wait for a body for ever, and serves no more than its bound at once", async () => {
   const node = fixture();
   const signedRequest = await claimBy(node, {
     method: "POST",
@@ -269,7 +266,7 @@ Deno.test("createPeerHandler() does not wait for a body for ever, and serves no 
   assert((await hanging().then((answer) => answer.status)) === 400);
 });
 
-Deno.test("createPeerHandler() feeds a peer that proves itself, and says who feeds it", async () => {
+Deno.test("PeerHandler feeds a peer that proves itself, and says who feeds it", async () => {
   const node = fixture();
   const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
     const signedRequest = await claimBy(node, { method: "POST", path });
@@ -282,7 +279,7 @@ Deno.test("createPeerHandler() feeds a peer that proves itself, and says who fee
       headers,
     });
     const response = await node.handler(request, HERE);
-    const responder = { nodeId: 2, incarnation: 9, bootId: "b" };
+    const responder = { nodeId: 2, incarnation: 9, bootId: "b", content: null };
     const answer = readProof(response.headers);
     if (response.ok) {
       assert(
@@ -315,7 +312,7 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
     onUnknownPeer: () => {},
   };
   const rest = { ...LIMITS, secret: () => TEST_SECRET, clock: systemClock() };
-  const node = fixture(createAuthenticator({ ...rest, keys }));
+  const node = fixture(new Authenticator({ ...rest, keys }));
   const signedRequest = await claimBy(node, { configurationIndex: 5 });
   const { status, headers } = await node.handler(
     new Request(`http://node2${signedRequest.path}`, {
@@ -329,7 +326,7 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
 
   // A member that has just come, of which node 2 has not heard: somebody between them has changed its index to 5.
   const listed = { incarnation: 9, key: pair.publicKey };
-  const member = createAuthenticator({
+  const member = new Authenticator({
     ...rest,
     keys: { ...keys, memberOf: () => listed },
   });
@@ -344,12 +341,9 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
   assertEquals(isBelieved({ ...signedRequest, configurationIndex: 50 }), false);
 });
 
-Deno.test("createPeerHandler() serves a member while another address holds all the requests it may", async () => {
+Deno.test("PeerHandler serves a member while another address holds all the requests it may", async () => {
   const node = fixture();
-  const stranger: Deno.ServeHandlerInfo = {
-    ...HERE,
-    remoteAddr: { transport: "tcp", hostname: "10.9.9.9", port: 1 },
-  };
+  const stranger = { host: "10.9.9.9" };
   const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
     const init = { method: "POST", body: new ReadableStream() };
     return node.handler(new Request("http://node2/", init), stranger);
@@ -370,7 +364,7 @@ for (
     key: "k",
   }]] as const
 ) {
-  Deno.test(`createPeerHandler() ends the open feed of a member that is ${what}`, async () => {
+  Deno.test(`PeerHandler ends the open feed of a member that is ${what}`, async () => {
     let listed: ListedMember | null = { incarnation: 5, key: "k" };
     const cancelled = Promise.withResolvers<void>();
     const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
@@ -378,7 +372,7 @@ for (
       cancel: () => cancelled.resolve(),
     });
     const node = fixture(undefined, {
-      keys: { memberOf: () => listed },
+      keys: { memberOf: () => listed, ownIndex: () => 1 },
       onDownload: () => Promise.resolve(feed),
     });
     const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];

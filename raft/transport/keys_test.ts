@@ -1,8 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
 import {
-  type Authenticator,
-  createAuthenticator,
+  Authenticator,
   createKeyPair,
   type KeyPair,
   type ListedMember,
@@ -38,7 +37,7 @@ function endOf(
     sign: (data) => signWith(pairs, data),
     onUnknownPeer: () => strangers += 1,
   };
-  const auth = createAuthenticator({
+  const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
     keys,
     clock: systemClock(),
@@ -150,7 +149,7 @@ function claimFor(
 ): SignedRequest {
   return {
     method: "GET",
-    path: "/raft/v1/stream/main",
+    path: "/raft/v1/stream",
     clusterId: "c",
     from: 1,
     incarnation: 11,
@@ -190,7 +189,7 @@ Deno.test("verifyResponse() believes a member's key, also where that has a newer
   for (const [end, incarnation, want] of answers) {
     const { auth } = endOf(end);
     const signedRequest = claimFor(auth);
-    const responder = { nodeId: 2, incarnation, bootId: "b2" };
+    const responder = { nodeId: 2, incarnation, bootId: "b2", content: null };
     const proof = auth.signResponse(signedRequest, responder);
     assertEquals(
       one.auth.verifyResponse(signedRequest, responder, proof),
@@ -203,7 +202,7 @@ Deno.test("verifyResponse() believes a member's key, also where that has a newer
   const newcomer = endOf({ members: {}, pairs: [ONE] });
   const { auth } = endOf({ members: BOTH, pairs: [TWO] });
   const signedRequest = claimFor(auth);
-  const responder = { nodeId: 2, incarnation: 22, bootId: "b2" };
+  const responder = { nodeId: 2, incarnation: 22, bootId: "b2", content: null };
   const proof = auth.signResponse(signedRequest, responder);
   assert(newcomer.auth.verifyResponse(signedRequest, responder, proof));
 });

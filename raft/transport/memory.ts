@@ -35,18 +35,20 @@ export function createMemoryNetwork(): MemoryNetwork {
     transport: (id) => ({
       start(events): Promise<void> {
         nodes.set(id, events);
-        for (const [, other] of others(id)) later(() => other.present(id));
+        for (const [, other] of others(id)) {
+          queueMicrotask(() => other.present(id));
+        }
         return Promise.resolve();
       },
       send(message: Message): void {
-        later(() => {
+        queueMicrotask(() => {
           if (!nodes.has(id) || !passes(id, message.to)) return;
           nodes.get(message.to)?.message(message);
         });
       },
       setPeers(): void {},
       probe(peer): void {
-        later(() => {
+        queueMicrotask(() => {
           const gone = passes(id, peer) && !nodes.has(peer);
           const events = nodes.get(id);
           if (gone) events?.gone(peer);
@@ -55,7 +57,9 @@ export function createMemoryNetwork(): MemoryNetwork {
       },
       stop(): Promise<void> {
         nodes.delete(id);
-        for (const [, other] of others(id)) later(() => other.gone(id));
+        for (const [, other] of others(id)) {
+          queueMicrotask(() => other.gone(id));
+        }
         return Promise.resolve();
       },
     }),
@@ -64,8 +68,4 @@ export function createMemoryNetwork(): MemoryNetwork {
       else isolated.delete(id);
     },
   };
-}
-
-function later(run: () => void): void {
-  queueMicrotask(run);
 }

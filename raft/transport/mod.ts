@@ -1,18 +1,16 @@
 /**
- * Messages between members over HTTP.
+ * Messages between members over HTTP/2.
  *
- * Incoming: reconnecting_stream.ts keeps a stream from a peer open, handshake.ts requests it and verifies its hello,
- * incoming_stream.ts decodes the frames, and receiver.ts passes the messages to peer.ts, which emits the events.
- * Outgoing: peer.ts routes a message to a channel, and outgoing_stream.ts writes it to the stream that the peer
- * opened through handler.ts. Without a stream, request_sender.ts sends votes.
- * upgrade.ts puts the two streams of a pair on one connection.
+ * transport.ts has a `Peer` for each other node, which keeps a stream from that node open and emits the events.
+ * client.ts sends the requests, handler.ts serves them, and auth.ts signs and verifies both. outbox.ts writes the
+ * response of a stream, in the frames of codec.ts.
  *
  * @module
  */
 export * from "./auth.ts";
-export * from "./dialer.ts";
+export * from "./client.ts";
 export * from "./handler.ts";
 export * from "./memory.ts";
 export * from "./peer.ts";
-export * from "./peer_protocol.ts";
+export * from "./protocol.ts";
 export * from "./transport.ts";

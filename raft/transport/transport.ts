@@ -4,59 +4,38 @@ import {
   type HostPort,
   invariant,
   type Random,
-  type RawHandler,
   systemClock,
   systemRandom,
   type Timer,
 } from "../../base/mod.ts";
-import type { Incarnation, NodeId } from "../core/mod.ts";
+import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
-import { createAuthenticator, type MemberKeys } from "./auth.ts";
+import { Authenticator, type MemberKeys } from "./auth.ts";
 import {
-  callByName,
   type CalledPeer,
-  type NamedCallOptions,
-  openDownload,
-  type PeerDownloadOptions,
-} from "./call.ts";
-import {
-  createPlaintextDialer,
-  type PeerContext,
+  type CallTimeout,
+  PeerClient,
   type PeerDialer,
   type PeerListener,
-} from "./dialer.ts";
-import { isNodeId } from "./frame.ts";
+  PLAINTEXT_DIALER,
+} from "./client.ts";
+import { isNodeId } from "./codec.ts";
+import { PeerHandler, type PeerServices } from "./handler.ts";
+import { Peer, type PeerCallbacks, type PeerStats } from "./peer.ts";
 import {
-  type CallHandler,
-  createPeerHandler,
-  type DownloadHandler,
-} from "./handler.ts";
-import {
-  acceptStream,
-  createPeers,
-  getOrCreatePeer,
-  type Peers,
-  type PeerStats,
-  peerStatsOf,
-  probePeer,
-  receiveFromPeer,
-  sendNoteToPeer,
-  sendToPeer,
-  setPeerAddresses,
-  stopPeers,
-  tickPeers,
-} from "./peer.ts";
-import {
-  type HandshakeRefusal,
+  CALL_PATH,
+  DOWNLOAD_PATH,
   type HttpTransportLimits,
   limitsFrom,
   parseAddress,
+  type PeerContext,
   randomToken,
-} from "./peer_protocol.ts";
+  type ServePeer,
+  Watchdog,
+} from "./protocol.ts";
 
 /** Options for {@linkcode createHttpTransport}. */
-export interface HttpTransportOptions {
-  /** This node's id. */
+export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
   readonly nodeId: NodeId;
   /** The identity of this node's data directory. */
   readonly incarnation: Incarnation;
@@ -64,11 +43,7 @@ export interface HttpTransportOptions {
   readonly clusterId: string;
   /** The cluster secret, or a function that returns it if it can be rotated. */
   readonly secret: Uint8Array | (() => Uint8Array);
-  /**
-   * The members' keys. With them, the secret only lets new nodes ask to join.
-   *
-   * @default {members authenticate by the secret}
-   */
+  /** The members' keys. With them, the secret only lets new nodes ask to join. */
   readonly keys?: MemberKeys;
   /** Where to listen; port 0 picks a free one. Without it only `handler` serves. */
   readonly listen?: HostPort;
@@ -79,88 +54,17 @@ export interface HttpTransportOptions {
    * @default {that of `listen`}
    */
   readonly names?: readonly string[];
-  /**
-   * How to listen and connect, for example with TLS.
-   *
-   * @default {plaintext}
-   */
+  /** @default {PLAINTEXT_DIALER} */
   readonly wire?: PeerDialer;
-  /** @default {systemClock()} */
   readonly clock?: Clock;
-  /** @default {systemRandom()} */
   readonly random?: Random;
   /** Overrides of the default limits. */
   readonly limits?: Partial<HttpTransportLimits>;
-  /** Called when a peer refuses this node or fails authentication: once per reason, until a stream is established. */
-  readonly onRefused?: (peer: NodeId, reason: HandshakeRefusal) => void;
-  /** Receives the description of a problem with a peer, for logging. */
-  readonly onTrouble?: (peer: NodeId, what: string) => void;
-  /** Receives notes from peers: see {@linkcode HttpTransport.note}. */
-  readonly onNote?: (peer: NodeId, data: Uint8Array) => void;
-  /** Handles named calls from authenticated nodes. */
-  readonly onCall?: CallHandler;
-  /** Serves downloads to authenticated members. */
-  readonly onDownload?: DownloadHandler;
-}
-
-/** A {@linkcode RaftTransport} over HTTP. */
-export interface HttpTransport extends RaftTransport {
-  /** The handler for peer requests, for mounting in another server. */
-  readonly handler: RawHandler;
-  /** Returns the listen address; null before the start, or without `listen`. */
-  address(): HostPort | null;
-  /**
-   * Makes a named call to a node, member or not, and returns the authenticated response. Used for requests other than
-   * Raft messages.
-   */
-  call(
-    peer: CalledPeer,
-    name: string,
-    body: Uint8Array<ArrayBuffer>,
-    timeouts: NamedCallOptions,
-  ): Promise<Uint8Array>;
-  /**
-   * Downloads a named resource that is too large for a call. The sender is authenticated, the content is not.
-   */
-  download(
-    peer: CalledPeer,
-    name: string,
-    timeouts: PeerDownloadOptions,
-  ): AsyncGenerator<Uint8Array<ArrayBuffer>>;
-  /**
-   * Sends opaque bytes to a peer's application layer, in order with other notes. They are dropped if there is no
-   * stream to the peer or its queue is full.
-   */
-  note(peer: NodeId, data: Uint8Array): void;
-  /** Returns the traffic statistics of each peer. */
-  stats(): ReadonlyMap<NodeId, PeerStats>;
-}
-
-function checkOptions(options: HttpTransportOptions): void {
-  const { nodeId, secret, clusterId } = options;
-  if (!isNodeId(nodeId)) {
-    throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
-  }
-  if (clusterId === "") throw new TypeError("Cluster id is empty");
-  if (typeof secret !== "function" && secret.length === 0) {
-    throw new TypeError("Secret is empty");
-  }
 }
 
 /**
- * Creates an HTTP transport that needs only Deno's own server and client.
+ * Creates a transport that needs only `Deno.serve` and `fetch`.
  *
- * Large request bodies stall in Deno's client. So each node opens a stream to every peer, and receives that peer's
- * messages in the response. Snapshot chunks use a second stream, which the receiver opens on demand. Each stream has
- * its own connection and is read directly from the socket. It is also written directly if the server can hand over
- * its sockets (see `RawHandlerInfo`), and the two main streams of a pair then move onto one upgraded connection.
- * Requests use HTTP/2.
- *
- * Requests and a stream's hello are authenticated by HMAC or by member keys. Later frames are not: only TLS protects
- * against an attacker who can write into a connection.
- *
- * @param options This node's identity and listen address.
- * @returns The transport.
  * @throws {TypeError} When the secret or the cluster's id is empty.
  *
  * @example Usage
@@ -182,169 +86,201 @@ function checkOptions(options: HttpTransportOptions): void {
 export function createHttpTransport(
   options: HttpTransportOptions,
 ): HttpTransport {
-  const node = createTransportState(options);
-  const { peers } = node;
-  return {
-    handler: node.handler,
-    address: () => node.listener?.address ?? null,
-    stats: () =>
-      new Map([...peers.byId].map(([id, peer]) => [id, peerStatsOf(peer)])),
-    start: (events) => startTransport(node, events, options.listen),
-    send: (message) => {
-      const peer = peers.byId.get(message.to);
-      if (peer !== undefined) sendToPeer(peer, message);
-    },
-    setPeers: (addresses) => setAddresses(node, addresses),
-    probe: (id) => probe(node, id),
-    call: (peer, name, body, timeouts) =>
-      callByName(peers.context, peer, name, body, timeouts),
-    download: (peer, name, timeouts) =>
-      openDownload(peers.context, peer, name, timeouts),
-    note: (id, data) => {
-      const peer = peers.byId.get(id);
-      if (peer !== undefined) sendNoteToPeer(peer, data);
-    },
-    stop: () => stopTransport(node),
-  };
+  const { nodeId, secret, clusterId } = options;
+  if (!isNodeId(nodeId)) {
+    throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
+  }
+  if (clusterId === "") throw new TypeError("Cluster id is empty");
+  if (typeof secret !== "function" && secret.length === 0) {
+    throw new TypeError("Secret is empty");
+  }
+  return new HttpTransport(options);
 }
 
-/** The state of a transport. */
-interface TransportState {
-  readonly peers: Peers;
-  readonly handler: RawHandler;
-  /** The members' latest addresses. They are applied once the transport has started. */
-  addresses: ReadonlyMap<NodeId, string>;
-  /** The node's callbacks; null before the start and after the stop. */
-  events: TransportEvents | null;
-  stopped: boolean;
-  listener: PeerListener | null;
-  timer: Timer | null;
-}
+/**
+ * Raft over HTTP/2. Request bodies stall in Deno's client, so each node opens one stream to each peer, and that
+ * peer's messages come in the response.
+ *
+ * A request and the headers of its response are authenticated by HMAC or by member keys. The frames of a stream are
+ * not: only TLS protects against an attacker who can write into a connection.
+ */
+export class HttpTransport implements RaftTransport {
+  /** Serves peers' requests, for mounting in another server. */
+  readonly handler: ServePeer;
+  readonly #options: HttpTransportOptions;
+  readonly #context: PeerContext;
+  readonly #dialer: PeerDialer;
+  readonly #client: PeerClient;
+  /** Members, and unlisted nodes that call this one. */
+  readonly #peers = new Map<NodeId, Peer>();
+  #addresses: ReadonlyMap<NodeId, string> = new Map();
+  /** Null before the start and after the stop. */
+  #events: TransportEvents | null = null;
+  #isStopped = false;
+  #listener: PeerListener | null = null;
+  #timer: Timer | null = null;
 
-function createTransportState(options: HttpTransportOptions): TransportState {
-  checkOptions(options);
-  const context = createContext(options, {
-    message: (message) => node.events?.message(message),
-    gone: (peer) => node.events?.gone(peer),
-    present: (peer) => node.events?.present(peer),
-  });
-  const peers = createPeers(context);
-  const handler = createPeerHandler({
-    ...context,
-    names: namesOf(options),
-    isServing: () => node.events !== null,
-    onCall: options.onCall ?? null,
-    onDownload: options.onDownload ?? null,
-    openOutgoingStream: ({ from, bootId }, channel, hello) => {
-      const peer = getOrCreatePeer(peers, from);
-      return peer === null ? null : acceptStream(peer, channel, hello, bootId);
-    },
-    onMessage: (message) => {
-      const peer = getOrCreatePeer(peers, message.from);
-      if (peer !== null) receiveFromPeer(peer, message);
-    },
-  });
-  const node: TransportState = {
-    peers,
-    handler,
-    addresses: new Map(),
-    events: null,
-    stopped: false,
-    listener: null,
-    timer: null,
-  };
-  return node;
-}
-
-function namesOf(
-  { listen, names = listen ? [listen.host] : [] }: HttpTransportOptions,
-): ReadonlySet<string> {
-  return new Set(["localhost", ...names.map((name) => name.toLowerCase())]);
-}
-
-function createContext(
-  options: HttpTransportOptions,
-  events: TransportEvents,
-): PeerContext {
-  const { clusterId, nodeId, incarnation, secret } = options;
-  const clock = options.clock ?? systemClock();
-  const keys = options.keys ?? null;
-  const limits = limitsFrom(options.limits);
-  return {
-    self: { clusterId, nodeId, incarnation, bootId: randomToken() },
-    authenticator: createAuthenticator({
+  constructor(options: HttpTransportOptions) {
+    const { clusterId, nodeId, incarnation, secret, listen } = options;
+    const { keys = null, clock = systemClock(), random = systemRandom() } =
+      options;
+    const limits = limitsFrom(options.limits);
+    const authenticator = new Authenticator({
       ...limits,
       secret: typeof secret === "function" ? secret : () => secret,
       keys,
       clock,
-    }),
-    keys,
-    wire: options.wire ?? createPlaintextDialer(),
-    limits,
-    clock,
-    random: options.random ?? systemRandom(),
-    events,
-    onNote: options.onNote ?? (() => {}),
-    onRefused: options.onRefused ?? (() => {}),
-    onTrouble: options.onTrouble ?? (() => {}),
-  };
-}
+    });
+    const self = { clusterId, nodeId, incarnation, bootId: randomToken() };
+    this.#options = options;
+    this.#context = { self, authenticator, keys, limits, clock, random };
+    this.#dialer = options.wire ?? PLAINTEXT_DIALER;
+    this.#client = new PeerClient(this.#context, this.#dialer);
+    this.handler = new PeerHandler(this.#context, {
+      ...options,
+      names: options.names ?? (listen ? [listen.host] : []),
+      isServing: () => this.#events !== null,
+      peerOf: (id) => this.#peerOf(id),
+    }).serve;
+  }
 
-async function startTransport(
-  node: TransportState,
-  events: TransportEvents,
-  listen: HostPort | undefined,
-): Promise<void> {
-  const begun = node.events !== null || node.stopped;
-  invariant(!begun, "a transport starts once");
-  node.events = events;
-  if (listen !== undefined) await startListening(node, listen);
-  if (node.stopped) return;
-  const { clock, limits } = node.peers.context;
-  node.timer = every(clock, limits.pingIntervalMs, () => tickPeers(node.peers));
-  setPeerAddresses(node.peers, node.addresses);
-}
+  /** Returns the listen address; null before the start, or without `listen`. */
+  address(): HostPort | null {
+    return this.#listener?.address ?? null;
+  }
 
-async function startListening(
-  node: TransportState,
-  listen: HostPort,
-): Promise<void> {
-  const { wire } = node.peers.context;
-  node.listener = await wire.listen(listen, node.handler);
-  // A stop() during the await found no listener to close.
-  if (node.stopped) await closeListener(node);
-}
+  stats(): ReadonlyMap<NodeId, PeerStats> {
+    return new Map([...this.#peers].map(([id, peer]) => [id, peer.stats()]));
+  }
 
-async function closeListener(node: TransportState): Promise<void> {
-  const { listener } = node;
-  node.listener = null;
-  await listener?.close();
-}
+  async start(events: TransportEvents): Promise<void> {
+    invariant(!this.#events && !this.#isStopped, "a transport starts once");
+    this.#events = events;
+    const { listen } = this.#options;
+    const listener = listen && await this.#dialer.listen(listen, this.handler);
+    if (this.#isStopped) return await listener?.close();
+    this.#listener = listener ?? null;
+    const { clock, limits } = this.#context;
+    this.#timer = every(clock, limits.pingIntervalMs, () => this.#tick());
+    this.setPeers(this.#addresses);
+  }
 
-function setAddresses(
-  node: TransportState,
-  addresses: ReadonlyMap<NodeId, string>,
-): void {
-  for (const address of addresses.values()) parseAddress(address);
-  node.addresses = new Map(addresses);
-  if (node.events !== null) setPeerAddresses(node.peers, node.addresses);
-}
+  async stop(): Promise<void> {
+    // The port closes first, so that a peer whose stream ends finds this node gone at once.
+    const closing = this.#listener?.close();
+    this.#isStopped = true;
+    this.#events = this.#listener = null;
+    this.#timer?.cancel();
+    await Promise.all(this.#peers.values().map((peer) => peer.stop()));
+    this.#client.close();
+    await closing;
+  }
 
-function probe({ events, peers, stopped }: TransportState, id: NodeId): void {
-  invariant(
-    events !== null || stopped,
-    "a transport probes once it has started",
-  );
-  const peer = peers.byId.get(id);
-  if (peer !== undefined) probePeer(peer);
-  else events?.present(id);
-}
+  /** This node opens streams only to these peers, once it has started. Its own address is ignored. */
+  setPeers(addresses: ReadonlyMap<NodeId, string>): void {
+    for (const address of addresses.values()) parseAddress(address);
+    this.#addresses = new Map(addresses);
+    if (this.#events === null) return;
+    for (const id of new Set([...this.#peers.keys(), ...addresses.keys()])) {
+      if (id === this.#options.nodeId) continue;
+      this.#peerOf(id)?.setAddress(addresses.get(id) ?? null);
+    }
+  }
 
-async function stopTransport(node: TransportState): Promise<void> {
-  if (node.stopped) return;
-  node.stopped = true;
-  node.events = null;
-  node.timer?.cancel();
-  await stopPeers(node.peers);
-  await closeListener(node);
+  send(message: Message): void {
+    this.#peers.get(message.to)?.send(message);
+  }
+
+  probe(id: NodeId): void {
+    invariant(
+      this.#events !== null || this.#isStopped,
+      "a transport probes once it has started",
+    );
+    const peer = this.#peers.get(id);
+    if (peer) peer.probe();
+    else this.#events?.present(id);
+  }
+
+  /**
+   * Sends opaque bytes to a peer's `onNote`, in order with other notes. They are dropped if there is no stream to
+   * the peer or its queue is full.
+   */
+  note(id: NodeId, data: Uint8Array): void {
+    const { maxNoteBytes } = this.#context.limits;
+    invariant(
+      data.length <= maxNoteBytes,
+      `a note has at most ${maxNoteBytes} bytes, got ${data.length}`,
+    );
+    this.#peers.get(id)?.outbox.send({ kind: "note", data });
+  }
+
+  /**
+   * Makes a named call to a node, member or not, and returns the authenticated response.
+   *
+   * @throws {HandshakeRefusedError} If the peer refused the call or failed authentication.
+   */
+  call(
+    peer: CalledPeer,
+    name: string,
+    body: Uint8Array<ArrayBuffer>,
+    timeout: CallTimeout,
+  ): Promise<Uint8Array> {
+    return this.#client.post(peer, CALL_PATH + name, body, timeout);
+  }
+
+  /**
+   * Downloads a named resource that is too large for a call. The sender is authenticated, the content is not, and the
+   * consumer must check that it is complete. `idleTimeoutMs` limits the wait for the response and for each chunk.
+   *
+   * @throws {HandshakeRefusedError} If the peer refused the request or failed authentication.
+   */
+  async *download(
+    peer: CalledPeer,
+    name: string,
+    { idleTimeoutMs, signal }: {
+      readonly idleTimeoutMs: number;
+      readonly signal?: AbortSignal;
+    },
+  ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+    using watchdog = new Watchdog(this.#context.clock, signal);
+    const why = `${peer.address} has sent nothing for ${idleTimeoutMs} ms`;
+    watchdog.arm(idleTimeoutMs, why);
+    const path = DOWNLOAD_PATH + name;
+    const { chunks } = await this.#client.open(peer, path, watchdog.signal);
+    watchdog.arm(idleTimeoutMs, why);
+    for await (const chunk of chunks) {
+      // The time that the consumer spends on a chunk is not idle time.
+      watchdog.disarm();
+      yield chunk;
+      watchdog.arm(idleTimeoutMs, why);
+    }
+  }
+
+  /** Creates the peer if it is new. Returns null for an unlisted node beyond `maxStrangers`. */
+  #peerOf(id: NodeId): Peer | null {
+    const known = this.#peers.get(id);
+    if (known) return known;
+    const isUnlisted = (id: NodeId): boolean => !this.#addresses.has(id);
+    const strangers = [...this.#peers.keys()].filter(isUnlisted).length;
+    if (isUnlisted(id) && strangers >= this.#context.limits.maxStrangers) {
+      return null;
+    }
+    const peer = new Peer(id, this.#context, this.#client, {
+      ...this.#options,
+      message: (message) => this.#events?.message(message),
+      gone: (id) => this.#events?.gone(id),
+      present: (id) => this.#events?.present(id),
+    });
+    this.#peers.set(id, peer);
+    return peer;
+  }
+
+  #tick(): void {
+    for (const [id, peer] of this.#peers) {
+      // Deferred to the tick, because a leader that removes itself still needs the responses to its last entry.
+      if (this.#context.keys?.memberOf(id) === null) peer.outbox.close();
+      peer.tick();
+      if (peer.isUnused) this.#peers.delete(id);
+    }
+  }
 }

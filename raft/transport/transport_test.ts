@@ -15,7 +15,7 @@ import {
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
 import type { PeerStats } from "./peer.ts";
-import { STREAM_PATH } from "./peer_protocol.ts";
+import { STREAM_PATH } from "./protocol.ts";
 import { createHttpTransport, type HttpTransport } from "./transport.ts";
 
 function append(from: number, to: number, sizeBytes: number): AppendRequest {
@@ -105,7 +105,7 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
   });
 });
 
-Deno.test("send() carries large snapshot pieces on a stream of their own, opened when wanted", async () => {
+Deno.test("send() carries large snapshot pieces in order", async () => {
   await withNodes([{}, {}], async (a, b) => {
     introduce([a, b]);
     await untilConnected([a, b]);
@@ -120,25 +120,6 @@ Deno.test("send() carries large snapshot pieces on a stream of their own, opened
       message.kind === "snapshot_chunk" ? message.offset : null
     );
     assertEquals(offsets, [...offsets.keys()]);
-  });
-});
-
-Deno.test("send() opens the bulk lane again after it was idle", async () => {
-  const limits = { bulkIdleMs: 60 };
-  await withNodes([{ limits }, { limits }], async (a, b) => {
-    introduce([a, b]);
-    await untilConnected([a, b]);
-    for (let round = 1; round <= 3; round++) {
-      a.transport.send(sample("snapshot_chunk", 1, 2));
-      await untilTransport(
-        "a piece has come",
-        () => b.messages.length === round,
-      );
-      assert(statsOf(a.transport, 2).sendingBulk);
-      await untilTransport("the stream is closed", () => {
-        return !statsOf(a.transport, 2).sendingBulk;
-      });
-    }
   });
 });
 
@@ -174,11 +155,10 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
   };
   const node = await startTransportNode(1, { limits });
   try {
-    const stream = { method: "GET", path: `${STREAM_PATH}main` };
+    const stream = { method: "GET", path: STREAM_PATH };
     const response = await sendRawRequest(node.transport, stream);
     const body = present(response.body, "body");
     const reader = body.getReader();
-    await reader.read();
     for (let count = 0; count < 40; count++) {
       node.transport.send(append(1, 2, 50_000));
     }

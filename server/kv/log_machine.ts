@@ -1,7 +1,11 @@
 import {
+  createVarintReader,
   finishWriter,
   invariant,
+  isFullyRead,
   present,
+  readByte,
+  readVarint,
   varintSize,
   writeByte,
   writeBytes,
@@ -11,19 +15,15 @@ import type { RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   ACCEPTED,
   badSnapshotError,
-  createVarintReader,
   createVarintWriter,
   decodeMachineRefusal,
   DIGEST_START,
   digestBytes,
   digestNumber,
   encodeMachineRefusal,
-  isFullyRead,
   type MachineRefusal,
   oneSnapshotAtATime,
   type PieceSource,
-  readByte,
-  readVarint,
   unreadableResultError,
 } from "../../raft/node/mod.ts";
 

@@ -1,6 +1,10 @@
 import {
+  createVarintReader,
   finishWriter,
   invariant,
+  isFullyRead,
+  readByte,
+  readVarint,
   writeByte,
   writeVarint,
 } from "../../base/mod.ts";
@@ -8,14 +12,10 @@ import type { RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   badSnapshotError,
   type ByteString,
-  createVarintReader,
   createVarintWriter,
-  isFullyRead,
   oneSnapshotAtATime,
   PIECE_BYTES,
   type PieceSource,
-  readByte,
-  readVarint,
 } from "../../raft/node/mod.ts";
 import { applyKvOperation } from "./apply.ts";
 import { decodeKvOperation, type KvRange } from "./operation.ts";

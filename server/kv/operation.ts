@@ -1,20 +1,20 @@
 import {
   type ByteWriter,
+  createVarintReader,
   finishWriter,
+  isFullyRead,
+  readByte,
+  readVarint,
+  type VarintReader,
   varintSize,
   writeByte,
   writeVarint,
 } from "../../base/mod.ts";
 import {
   type ByteString,
-  createVarintReader,
   createVarintWriter,
-  isFullyRead,
   lengthPrefixedSize,
-  readByte,
   readByteString,
-  readVarint,
-  type VarintReader,
   writeLengthPrefixed,
 } from "../../raft/node/mod.ts";
 

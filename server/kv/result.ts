@@ -1,6 +1,11 @@
 import {
   type ByteWriter,
+  createVarintReader,
   finishWriter,
+  isFullyRead,
+  readByte,
+  readVarint,
+  type VarintReader,
   varintSize,
   writeByte,
   writeVarint,
@@ -8,16 +13,11 @@ import {
 import {
   ACCEPTED,
   type ByteString,
-  createVarintReader,
   createVarintWriter,
   decodeMachineRefusal,
-  isFullyRead,
   type MachineRefusal,
-  readByte,
   readByteString,
-  readVarint,
   unreadableResultError,
-  type VarintReader,
   writeLengthPrefixed,
 } from "../../raft/node/mod.ts";
 

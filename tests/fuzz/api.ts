@@ -7,7 +7,7 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
-import { HttpListener } from "../../server/platform/http/listener.ts";
+import { listenHttp1 } from "../../server/platform/http/listener.ts";
 import {
   BODY_TIMEOUT_MS,
   createRequestHandler,
@@ -275,7 +275,7 @@ export async function openApi(): Promise<FuzzTarget> {
   const bodies = createDeadlines(systemClock(), BODY_TIMEOUT_MS);
   stack.defer(() => bodies.stop());
   const served = serve(createHttpRouteTable(routes), bodies);
-  const front = await HttpListener.open({
+  const front = await listenHttp1({
     where: { host: HOST, port: 0 },
     handler: served.handler,
     limits: HTTP_LISTENER_LIMITS,

@@ -9,36 +9,34 @@ import {
 } from "../../base/mod.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
 import {
-  createFrameDecoder,
-  decodeChunk,
-  encodeFrames,
-} from "../../raft/transport/codec.ts";
-import {
+  encodeFrame,
   type Frame,
   FRAME_HEADER_BYTES,
+  FrameDecoder,
   FrameError,
-  MESSAGE_KINDS,
-} from "../../raft/transport/frame.ts";
+} from "../../raft/transport/codec.ts";
 import {
+  Authenticator,
   CALL_PATH,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  createAuthenticator,
   createHttpTransport,
-  createStreamConnection,
   DEFAULT_LIMITS,
   DOWNLOAD_PATH,
   type HttpTransport,
   MESSAGE_PATH,
   PROOF_HEADER,
-  RESPONDER_HEADERS,
   signedRequestOf,
   STREAM_PATH,
+  WIRE_VERSION,
 } from "../../raft/transport/mod.ts";
 import type { HttpListenerStats } from "../../server/platform/http/connection_table.ts";
 import type { LocalNode } from "../../server/platform/local_node.ts";
 import { createPeerDialer } from "../../server/platform/peers/dialer.ts";
-import { sampleMessage } from "../kits/raft/http/sample_messages_kit.ts";
+import {
+  MESSAGE_KINDS,
+  sampleMessage,
+} from "../kits/raft/http/sample_messages_kit.ts";
 import {
   fuzzInputOf,
   type FuzzRequest,
@@ -80,39 +78,24 @@ const PROOF = "{{proof}}";
 const TOKEN = "0123456789abcdef0123456789abcdef";
 /** The maximum ratio of a decoder's buffer size to the bytes received. */
 const MAX_ROOM_RATIO = 4;
-const FIRST_ROOM_BYTES = 65_536;
 
 function frame(random: Random): Frame {
   switch (randomBelow(random, 12)) {
     case 0:
-      return { type: "ping", sentAtMs: random.next() };
+      return { kind: "ping", sentAtUs: randomBelow(random, 1e9) };
     case 1:
-      return oneIn(random, 2)
-        ? { type: "want_bulk" }
-        : { type: "moved", nonce: TOKEN };
-    case 2:
-      return { type: "note", data: fuzzBytes("a note") };
-    case 3:
-      return {
-        type: "hello",
-        clusterId: CLUSTER,
-        nodeId: 2,
-        incarnation: 1,
-        bootId: TOKEN,
-        proof: "",
-        signature: "",
-      };
+      return { kind: "note", data: fuzzBytes("a note") };
     default: {
       const kind = draw(random, MESSAGE_KINDS) ?? "vote";
       const options = { from: 3, to: 1, maxDataBytes: 100 };
-      return { type: "message", message: sampleMessage(random, kind, options) };
+      return sampleMessage(random, kind, options);
     }
   }
 }
 
 function frames(random: Random): Bytes {
   const many = Array.from({ length: 1 + randomBelow(random, 3) }, () => {
-    const bytes = encodeFrames([frame(random)]).slice();
+    const bytes = encodeFrame(frame(random)).slice();
     if (!oneIn(random, 2)) return bytes;
     // Correct the length, so that the decoder parses the mutated content.
     const content = mutate(random, bytes.slice(FRAME_HEADER_BYTES));
@@ -125,17 +108,15 @@ function frames(random: Random): Bytes {
 
 /** Decodes chunks and returns the frame types as text. */
 function decoded(pieces: readonly Uint8Array[]): string {
-  const decoder = createFrameDecoder(DEFAULT_LIMITS);
+  const decoder = new FrameDecoder(DEFAULT_LIMITS.maxFrameBytes);
   const kinds: string[] = [];
   let size = 0;
   try {
     for (const piece of pieces) {
       size += piece.length;
-      for (const one of decodeChunk(decoder, piece)) {
-        kinds.push(one.type === "message" ? one.message.kind : one.type);
-      }
-      const room = decoder.buffer.length;
-      const mayHave = Math.max(FIRST_ROOM_BYTES, MAX_ROOM_RATIO * size);
+      for (const { kind } of decoder.decode(piece)) kinds.push(kind);
+      const room = decoder.heldBytes;
+      const mayHave = MAX_ROOM_RATIO * size;
       must(room <= mayHave, `${room} bytes are held for ${size} that came`);
     }
     return kinds.join(" ");
@@ -157,7 +138,7 @@ function takeFrames(input: Bytes): void {
 
 function body(random: Random, target: string): Bytes {
   if (target === MESSAGE_PATH) {
-    const content = encodeFrames([frame(random)]).slice(FRAME_HEADER_BYTES);
+    const content = encodeFrame(frame(random)).slice(FRAME_HEADER_BYTES);
     return oneIn(random, 2) ? mutate(random, content) : content;
   }
   if (!target.startsWith(CALL_PATH)) return new Uint8Array();
@@ -185,8 +166,7 @@ function body(random: Random, target: string): Bytes {
 
 const TARGETS = [
   MESSAGE_PATH,
-  `${STREAM_PATH}main`,
-  `${STREAM_PATH}bulk`,
+  STREAM_PATH,
   `${CALL_PATH}membership`,
   `${CALL_PATH}founding`,
   `${CALL_PATH}sync_waiters`,
@@ -208,7 +188,7 @@ function asked(random: Random, proof: string): FuzzRequest {
       ["raft-boot", TOKEN],
       ["raft-to", "1"],
       ["raft-nonce", TOKEN],
-      ["raft-version", `${1 + randomBelow(random, 2)}`],
+      ["raft-version", `${WIRE_VERSION - Number(oneIn(random, 10))}`],
       [CHALLENGE_HEADER, CHALLENGE],
       [PROOF_HEADER, proof],
     ],
@@ -289,7 +269,7 @@ function steady(raft: RaftServer): RaftServer {
   };
 }
 
-const AUTHENTICATOR = createAuthenticator({
+const AUTHENTICATOR = new Authenticator({
   ...DEFAULT_LIMITS,
   secret: () => SECRET,
   keys: null,
@@ -300,10 +280,7 @@ const AUTHENTICATOR = createAuthenticator({
 async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   const parsed = parseFuzzRequest(input);
   if (!parsed) return;
-  const info = {
-    remoteAddr: { transport: "tcp", hostname: HOST, port: 9 },
-    completed: Promise.resolve(),
-  } as const;
+  const info = { host: HOST };
   const abort = new AbortController();
   const { headers } = parsed;
   if (headers.get(CHALLENGE_HEADER) === CHALLENGE) {
@@ -344,52 +321,6 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   abort.abort();
 }
 
-/** Generates a response to a stream request, as an impostor at a peer's address might send it. */
-function answer(random: Random): Bytes {
-  const head = [
-    `HTTP/1.1 ${draw(random, [200, 200, 204, 401, 503])} OK`,
-    "content-type: application/octet-stream",
-    `${RESPONDER_HEADERS.bootId}: ${TOKEN}`,
-  ].join("\r\n");
-  return join(mutate(random, fuzzBytes(`${head}\r\n\r\n`)), frames(random));
-}
-
-async function takeAnswer(input: Bytes): Promise<void> {
-  const parts = [...cutsOf(input)];
-  const conn: Pick<Deno.Conn, "read" | "write" | "close"> = {
-    read: (buffer) => {
-      const part = parts.shift();
-      if (!part) return Promise.resolve(null);
-      const taken = part.subarray(0, buffer.length);
-      buffer.set(taken);
-      if (taken.length < part.length) {
-        parts.unshift(part.subarray(taken.length));
-      }
-      return Promise.resolve(taken.length);
-    },
-    write: (bytes) => Promise.resolve(bytes.length),
-    close: () => {},
-  };
-  const line = createStreamConnection(conn as Deno.Conn, {
-    host: HOST,
-    port: 9,
-  });
-  const request = { method: "GET", headers: new Headers() } as const;
-  const { signal } = new AbortController();
-  try {
-    await line.request(CHALLENGE_PATH, request, signal);
-    const decoder = createFrameDecoder(DEFAULT_LIMITS);
-    for (let piece = await line.read(); piece; piece = await line.read()) {
-      decodeChunk(decoder, piece);
-    }
-  } catch (error) {
-    // Deno throws a TypeError for invalid header names and values.
-    if (!(error instanceof FrameError || error instanceof TypeError)) {
-      throw error;
-    }
-  }
-}
-
 /** Generates request heads. Some have a long run before an illegal character, to expose regex backtracking. */
 function head(random: Random): Bytes {
   if (!oneIn(random, 30)) return strange(random);
@@ -397,7 +328,7 @@ function head(random: Random): Bytes {
   return fuzzBytes(`GET /a HTTP/1.1\r\nhost: a\r\nx:${value}\r\n\r\n`);
 }
 
-/** The peer port target: frames, signed and unsigned requests, and peers' responses. */
+/** The peer port target: frames, and signed and unsigned requests. */
 export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
@@ -427,10 +358,6 @@ export async function openPeers(): Promise<FuzzTarget> {
       fuzzVector("frames", 35, {
         make: frames,
         take: takeFrames,
-      }),
-      fuzzVector("peers' answers", 15, {
-        make: answer,
-        take: takeAnswer,
       }),
       fuzzVector("requests without a proof", 15, {
         make: strange,

@@ -17,7 +17,7 @@ import { logger } from "../observe/logger.ts";
 import { MEMBER_TABLE } from "../state/parts.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { accessRules, logTlsFailures } from "./credentials.ts";
-import { HttpListener } from "./listener.ts";
+import { type HttpListener, listenHttp1 } from "./listener.ts";
 import { isMemberOrigin } from "./origins.ts";
 import { Problem } from "./problem.ts";
 import {
@@ -126,7 +126,7 @@ export async function serveApi(
     (origin) => isMemberOrigin(origin, node.memberOrigins()),
   );
   const source = credentials.certificates.api;
-  const server = await HttpListener.open({
+  const server = await listenHttp1({
     where: { host, port },
     handler: (request, { host, trust }) =>
       forBrowsers(request, { kind: "tcp", host, trust }),

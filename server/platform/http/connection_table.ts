@@ -1,6 +1,6 @@
 /** The limits of an HTTP listener. A stranger is a connection that has not shown a valid credential yet. */
 export interface HttpListenerLimits {
-  /** Connections of all kinds. Each takes one file. */
+  /** Connections of all kinds. */
   readonly maxConnections: number;
   /** The memory of all strangers, with their unread responses. They get at most half of the connections. */
   readonly strangerBytes: number;
@@ -33,10 +33,10 @@ export const CONNECTION_BYTES = 80 << 10;
 const ADDRESS_SHARE = 0.75;
 
 /**
- * The memory of a closed TLS connection returns only with a full garbage collection. So there is a rate limit on those
- * that never show a credential: a burst and a rate for one address, and for all.
+ * The memory of a closed TLS connection or inner server returns only with a full garbage collection. So there is a rate
+ * limit on those that never show a credential: a burst and a rate for one address, and for all.
  */
-const TLS_STRANGERS = { burst: 200, perSecond: 40, allFactor: 2 };
+const COSTLY_STRANGERS = { burst: 200, perSecond: 40, allFactor: 2 };
 const ALL_HOSTS = "";
 
 /** Why the server closed a connection. */
@@ -64,7 +64,8 @@ export interface HttpConnection {
   readonly host: string;
   readonly sinceMs: number;
   readonly close: () => void;
-  hasTls: boolean;
+  /** Whether it has TLS state or an inner server. */
+  isCostly: boolean;
   /** The number of active requests. */
   active: number;
   /** When its last request ended; null before the first. */
@@ -135,7 +136,7 @@ export class ConnectionTable {
     displaced: 0,
     too_often: 0,
   };
-  /** By address, the strangers with TLS that have left, less what the rate has allowed since. */
+  /** By address, the costly strangers that have left, less what the rate has allowed since. */
   readonly #departed = new Map<string, number>();
   #sweptAtMs = 0;
   readonly #maxStrangerBytes: number;
@@ -170,7 +171,7 @@ export class ConnectionTable {
       host,
       sinceMs: nowMs,
       close,
-      hasTls: false,
+      isCostly: false,
       active: 0,
       idleSinceMs: null,
       stalledSinceMs: null,
@@ -198,7 +199,7 @@ export class ConnectionTable {
   delete(connection: HttpConnection): void {
     const heldBytes = this.#strangers.weights.get(connection) ?? 0;
     if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
-    else if (connection.hasTls) {
+    else if (connection.isCostly) {
       // One that leaves responses unread leaves more garbage, and counts as several.
       const count = heldBytes / CONNECTION_BYTES;
       for (const host of [connection.host, ALL_HOSTS]) {
@@ -207,21 +208,25 @@ export class ConnectionTable {
     }
   }
 
-  /** Closes a new connection that may not begin TLS, and returns whether it may. An address that was quiet always may. */
-  admitHandshake(connection: HttpConnection): boolean {
-    const { burst, allFactor } = TLS_STRANGERS;
+  /**
+   * Closes a new connection that may not get TLS state or an inner server, and returns whether it may. An address that
+   * was quiet always may.
+   */
+  admitCostly(connection: HttpConnection): boolean {
+    if (connection.isCostly) return true;
+    const { burst, allFactor } = COSTLY_STRANGERS;
     const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) =>
       this.#departed.get(host)
     );
     const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
     if (!isAdmitted) this.#cut(connection, "too_often");
-    return connection.hasTls = isAdmitted;
+    return connection.isCostly = isAdmitted;
   }
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
     const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
-    const { perSecond, allFactor } = TLS_STRANGERS;
+    const { perSecond, allFactor } = COSTLY_STRANGERS;
     for (const [host, count] of this.#departed) {
       const left = count -
         (host === ALL_HOSTS ? allFactor : 1) * perSecond *

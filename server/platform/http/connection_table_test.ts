@@ -108,22 +108,22 @@ Deno.test("each time limit ends only its kind of connection", () => {
 Deno.test("an address that begins TLS again and again without a credential must wait, and others need not", () => {
   const { table, enter } = createTable();
   for (let count = 0; count < 200; count++) {
-    table.delete(Object.assign(enter("a"), { hasTls: true }));
+    table.delete(Object.assign(enter("a"), { isCostly: true }));
   }
-  assertEquals(["a", "b"].map((name) => table.admitHandshake(enter(name))), [
+  assertEquals(["a", "b"].map((name) => table.admitCostly(enter(name))), [
     false,
     true,
   ]);
   table.closeExpired(1000);
-  assertEquals(table.admitHandshake(enter("a")), true);
+  assertEquals(table.admitCostly(enter("a")), true);
 });
 
 Deno.test("an address that leaves large responses unread over TLS must wait sooner", () => {
   const { table, enter } = createTable();
   for (let count = 0; count < 100; count++) {
-    const connection = Object.assign(enter("a"), { hasTls: true });
+    const connection = Object.assign(enter("a"), { isCostly: true });
     table.hold(connection, CONNECTION_BYTES);
     table.delete(connection);
   }
-  assertEquals(table.admitHandshake(enter("a")), false);
+  assertEquals(table.admitCostly(enter("a")), false);
 });

@@ -1,16 +1,15 @@
 import { Buffer } from "node:buffer";
+import { once } from "node:events";
 import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import net from "node:net";
-import type { Writable } from "node:stream";
 import tls from "node:tls";
 import {
-  type BeginRawResponse,
+  chunksOf,
   type Clock,
   formatHostPort,
   type HostPort,
   messageOf,
-  type RawResponse,
   type Timer,
 } from "../../../base/mod.ts";
 import {
@@ -24,31 +23,25 @@ import type { TlsSource } from "./tls_store.ts";
 
 /** The first byte of a TLS handshake record. No HTTP request starts with it. */
 const TLS_HANDSHAKE = 0x16;
+/** The default of `node:net`. */
+const BACKLOG = 511;
 const MAX_HEADER_BYTES = 16 << 10;
 /** A client with more unanswered requests on one connection is disconnected. */
-const MAX_PIPELINED = 4;
+export const MAX_PIPELINED = 4;
 /** A longer text would be copied to the heap once more, to join it with its header. */
 const LARGE_TEXT_CHARS = 16 << 10;
-const SWITCHING_PROTOCOLS = 101;
 
 /** What a handler knows of its connection. */
 export interface HttpClient {
   readonly host: string;
   /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
   trust(): void;
-  /** Lets `begin` write the body after the headers. The `Response` must have a null body. */
-  answerRaw(begin: BeginRawResponse): void;
 }
 
 /** The options of {@linkcode HttpListener.open}. */
-export interface HttpListenerOptions {
+interface HttpListenerOptions {
   /** Port 0 picks a free port. */
   readonly where: HostPort;
-  /** A response with a `content-length` is sent whole, and any other is streamed. */
-  readonly handler: (
-    request: RouteRequest,
-    client: HttpClient,
-  ) => Response | Promise<Response>;
   readonly limits: HttpListenerLimits;
   readonly clock: Clock;
   /** Without it, the listener speaks in clear. */
@@ -58,31 +51,40 @@ export interface HttpListenerOptions {
     readonly isOptional: boolean;
     readonly onFailure: (why: string) => void;
   } | null;
+}
+
+/** The options of {@linkcode listenHttp1}. */
+export interface Http1Options extends HttpListenerOptions {
+  /** A response with a `content-length` is sent whole, and any other is streamed. */
+  readonly handler: (
+    request: RouteRequest,
+    client: HttpClient,
+  ) => Response | Promise<Response>;
   /** Runs the handling of a request, given the platform's response object. It is for tracing. */
   readonly around?:
     | ((response: object, handle: () => void) => void)
     | undefined;
-  /** Whether the handler may switch protocols. Otherwise a request for that is served like any other. */
-  readonly upgrades?: boolean;
 }
 
+/** Speaks HTTP on an accepted socket, after any TLS handshake. */
+type ServeSocket = (
+  socket: net.Socket,
+  connection: HttpConnection,
+  listener: HttpListener,
+) => void;
+
 /**
- * An HTTP/1.1 server with limits. `Deno.serve` has none, can't refuse HTTP/2, ask for a client's certificate or reload
- * its own, and ends the process when it runs out of files.
+ * A TCP port with TLS and limits. `Deno.serve` has no limits, can't refuse HTTP/2, ask for a client's certificate or
+ * reload its own, and ends when it runs out of files.
  */
 export class HttpListener {
+  readonly table: ConnectionTable;
   readonly #options: HttpListenerOptions;
-  readonly #table: ConnectionTable;
+  readonly #serve: ServeSocket;
   readonly #server = net.createServer(
     { noDelay: true },
     (raw) => this.#accept(raw),
   );
-  /** It only parses, and does not listen. The table has the time limits. */
-  readonly #parser = http.createServer({
-    maxHeaderSize: MAX_HEADER_BYTES,
-    keepAliveTimeout: 0,
-  });
-  readonly #connections = new WeakMap<net.Socket, HttpConnection>();
   /** What to do after each handshake that is under way. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
   #secure: tls.Server | null = null;
@@ -92,28 +94,30 @@ export class HttpListener {
   #emptied: PromiseWithResolvers<void> | null = null;
   #port = 0;
 
-  private constructor(options: HttpListenerOptions) {
+  private constructor(options: HttpListenerOptions, serve: ServeSocket) {
+    this.table = new ConnectionTable(options.limits);
     this.#options = options;
-    this.#table = new ConnectionTable(options.limits);
-    // Deno keeps a connection alive only if its server listens.
-    Object.defineProperty(this.#parser, "listening", { value: true });
-    const { around = (_response, handle) => handle() } = options;
-    this.#parser.on(
-      "request",
-      (message, out) => around(out, () => this.#serve(message, out)),
-    );
-    if (!options.upgrades) return;
-    this.#parser.on("upgrade", (message, _socket, early) => {
-      if (early.length > 0) message.socket.destroy();
-      else this.#serve(message, null);
-    });
+    this.#serve = serve;
   }
 
-  /** @throws {Error} If it can't listen. */
-  static async open(options: HttpListenerOptions): Promise<HttpListener> {
-    const listener = new HttpListener(options);
+  /**
+   * @param protocols What a TLS client may choose by ALPN.
+   * @throws {Error} If it can't listen.
+   */
+  static async open(
+    options: HttpListenerOptions,
+    protocols: string[],
+    serve: ServeSocket,
+  ): Promise<HttpListener> {
+    const listener = new HttpListener(options, serve);
     await listener.#listen();
+    if (options.tls) listener.#serveTls(options.tls, protocols);
+    listener.#sweep();
     return listener;
+  }
+
+  get isShuttingDown(): boolean {
+    return this.#emptied !== null;
   }
 
   get address(): HostPort {
@@ -121,14 +125,14 @@ export class HttpListener {
   }
 
   stats(): HttpListenerStats {
-    return this.#table.stats();
+    return this.table.stats();
   }
 
   /** Stops accepting connections and requests, and waits until the active requests are answered. */
   async shutdown(): Promise<void> {
     this.#emptied ??= Promise.withResolvers();
     this.#server.close();
-    for (const connection of this.#table.all()) {
+    for (const connection of this.table.all()) {
       if (connection.active === 0) connection.close();
     }
     if (this.stats().connections > 0) await this.#emptied.promise;
@@ -140,13 +144,12 @@ export class HttpListener {
     this.#timer?.cancel();
     this.#unwatch();
     this.#server.close();
-    for (const connection of this.#table.all()) connection.close();
+    for (const connection of this.table.all()) connection.close();
   }
 
   async #listen(): Promise<void> {
-    const { where, tls } = this.#options;
+    const { where } = this.#options;
     const { promise, resolve, reject } = Promise.withResolvers<void>();
-    // Later errors are failed accepts, as when files run out. They cost only that connection.
     this.#server.on(
       "error",
       (cause) =>
@@ -164,13 +167,15 @@ export class HttpListener {
     await promise;
     const address = this.#server.address();
     this.#port = typeof address === "object" ? address?.port ?? 0 : 0;
-    if (tls) this.#serveTls(tls);
-    this.#sweep();
   }
 
   #sweep(): void {
     const { clock, limits } = this.#options;
-    this.#table.closeExpired(clock.nowMs());
+    this.table.closeExpired(clock.nowMs());
+    // After an accept has failed for lack of files, Deno reports nothing and accepts no more until it is told to listen.
+    if (this.#server.listening) {
+      Reflect.get(this.#server, "_handle")?.listen?.(BACKLOG);
+    }
     this.#timer = clock.after(limits.sweepIntervalMs, () => this.#sweep());
   }
 
@@ -183,30 +188,28 @@ export class HttpListener {
     };
     raw.on("error", close).once("close", () => {
       close();
-      this.#table.delete(connection);
+      this.table.delete(connection);
       if (this.stats().connections === 0) this.#emptied?.resolve();
     });
-    const connection = this.#table.add(
+    const connection = this.table.add(
       raw.remoteAddress ?? "",
       clock.nowMs(),
       close,
     );
-    const parse = (opened: net.Socket): void => {
-      this.#connections.set(socket = opened, connection);
-      this.#parser.emit("connection", opened);
-    };
-    if (!tls) return parse(raw);
+    const serve = (opened: net.Socket): void =>
+      this.#serve(socket = opened, connection, this);
+    if (!tls) return serve(raw);
     const ends = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(ends));
     // A connection that says nothing gets no TLS state.
     raw.once("data", (first: Uint8Array) => {
       raw.pause().unshift(first);
       if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
-        if (!this.#table.admitHandshake(connection)) return;
-        this.#handshakes.set(ends, parse);
+        if (!this.table.admitCostly(connection)) return;
+        this.#handshakes.set(ends, serve);
         this.#secure?.emit("connection", raw);
       } else {
-        parse(raw);
+        serve(raw);
         raw.resume();
       }
     });
@@ -215,6 +218,7 @@ export class HttpListener {
   /** New connections get the current certificates; established ones keep theirs. */
   #serveTls(
     { source, onFailure }: NonNullable<HttpListenerOptions["tls"]>,
+    protocols: string[],
   ): void {
     const context = (): tls.SecureContextOptions => {
       const { cert, key, ca } = source.current();
@@ -224,12 +228,12 @@ export class HttpListener {
       ...context(),
       requestCert: source.asksCallers,
       rejectUnauthorized: source.asksCallers,
-      ALPNProtocols: ["http/1.1"],
+      ALPNProtocols: protocols,
       handshakeTimeout: this.#options.limits.firstRequestMs,
     }, (socket) => {
-      const parse = this.#handshakes.get(addressPairOf(socket));
+      const serve = this.#handshakes.get(addressPairOf(socket));
       socket.on("error", () => socket.destroy());
-      if (parse) parse(socket.setNoDelay(true));
+      if (serve) serve(socket.setNoDelay(true));
       else socket.destroy();
     });
     server.on("tlsClientError", (error, socket) => {
@@ -237,79 +241,6 @@ export class HttpListener {
       onFailure(messageOf(error));
     });
     this.#unwatch = source.onChange(() => server.setSecureContext(context()));
-  }
-
-  /** `out` is null for a request to switch protocols, whose socket the parser has given up. */
-  #serve(message: http.IncomingMessage, out: http.ServerResponse | null): void {
-    const { socket } = message;
-    const connection = this.#connections.get(socket);
-    if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
-      return void socket.destroy();
-    }
-    this.#respond(message, out, connection).catch(() => socket.destroy());
-  }
-
-  async #respond(
-    message: http.IncomingMessage,
-    out: http.ServerResponse | null,
-    connection: HttpConnection,
-  ): Promise<void> {
-    const { handler, clock } = this.#options;
-    const { socket } = message;
-    const request = new IncomingRequest(message);
-    let heldBytes = 0;
-    const finish = (): void => {
-      socket.off("close", abort);
-      // The next request comes behind what is left of this body.
-      message.resume();
-      connection.active -= 1;
-      connection.idleSinceMs = clock.nowMs();
-      connection.stalledSinceMs = null;
-      this.#table.hold(connection, -heldBytes);
-      if (this.#emptied) socket.destroySoon();
-    };
-    const abort = (): void => request.abort();
-    connection.active += 1;
-    socket.once("close", abort);
-    out?.once("finish", finish);
-    const raw: { begin: BeginRawResponse | null } = { begin: null };
-    const response = await handler(request, {
-      host: connection.host,
-      trust: () => this.#table.trust(connection),
-      answerRaw: (begin) => raw.begin = begin,
-    });
-    const { status, headers } = response;
-    if (
-      out && !raw.begin && (headers.has("content-length") || !response.body)
-    ) {
-      const text = await response.text();
-      out.writeHead(status, [...headers].flat()).end(
-        text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text),
-      );
-      // What the kernel has not taken waits as text, as bytes, and encrypted.
-      heldBytes = 3 * out.writableLength;
-      if (heldBytes === 0) return;
-      connection.stalledSinceMs ??= clock.nowMs();
-      return this.#table.hold(connection, heldBytes);
-    }
-    if (out) out.writeHead(status, [...headers].flat()).flushHeaders();
-    else socket.write(headOf(response));
-    const sink = {
-      out: out ?? socket,
-      connection,
-      clock,
-      signal: request.signal,
-    };
-    if (raw.begin) {
-      await writeRawBody(
-        sink,
-        raw.begin,
-        status === SWITCHING_PROTOCOLS ? socket : null,
-      );
-    } else if (response.body) await pipeBody(sink, response.body);
-    // Over TLS, Deno never finishes a response whose end has no bytes.
-    if (out?.chunkedEncoding) out.end();
-    else socket.destroySoon();
   }
 }
 
@@ -320,14 +251,94 @@ function addressPairOf(
   return `${remoteAddress} ${remotePort} ${localAddress}`;
 }
 
-function headOf({ status, headers }: Response): string {
-  const lines = [...headers].map(([name, value]) => `${name}: ${value}\r\n`);
-  return `HTTP/1.1 ${status} ${http.STATUS_CODES[status]}\r\n${
-    lines.join("")
-  }\r\n`;
+/** Serves HTTP/1.1 with the parser of `node:http`. */
+export async function listenHttp1(
+  options: Http1Options,
+): Promise<HttpListener> {
+  const { around = (_response, handle) => handle() } = options;
+  const connections = new WeakMap<net.Socket, HttpConnection>();
+  // It only parses, and does not listen. The table has the time limits.
+  const parser = http.createServer(
+    { maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 },
+    (message, out) =>
+      around(out, () => {
+        const { socket } = message;
+        const connection = connections.get(socket);
+        if (
+          !connection || socket.destroyed || connection.active >= MAX_PIPELINED
+        ) {
+          return void socket.destroy();
+        }
+        respond(options, listener, connection, message, out).catch(() =>
+          socket.destroy()
+        );
+      }),
+  );
+  // Deno keeps a connection alive only if its server listens.
+  Object.defineProperty(parser, "listening", { value: true });
+  const listener = await HttpListener.open(
+    options,
+    ["http/1.1"],
+    (socket, connection) => {
+      connections.set(socket, connection);
+      parser.emit("connection", socket);
+    },
+  );
+  return listener;
 }
 
-// Carries one request and its response between `node:http` and a handler.
+async function respond(
+  { handler, clock }: Http1Options,
+  listener: HttpListener,
+  connection: HttpConnection,
+  message: IncomingMessage,
+  out: http.ServerResponse,
+): Promise<void> {
+  const { table } = listener;
+  const { socket } = message;
+  const request = new IncomingRequest(message);
+  let heldBytes = 0;
+  const abort = (): void => request.abort();
+  connection.active += 1;
+  socket.once("close", abort);
+  out.once("finish", () => {
+    socket.off("close", abort);
+    // The next request comes behind what is left of this body.
+    message.resume();
+    connection.active -= 1;
+    connection.idleSinceMs = clock.nowMs();
+    connection.stalledSinceMs = null;
+    table.hold(connection, -heldBytes);
+    if (listener.isShuttingDown) socket.destroySoon();
+  });
+  const response = await handler(request, {
+    host: connection.host,
+    trust: () => table.trust(connection),
+  });
+  const { status, headers, body } = response;
+  if (headers.has("content-length") || !body) {
+    const text = await response.text();
+    out.writeHead(status, [...headers].flat()).end(
+      text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text),
+    );
+    // What the kernel has not taken waits as text, as bytes, and encrypted.
+    heldBytes = 3 * out.writableLength;
+    if (heldBytes === 0) return;
+    connection.stalledSinceMs ??= clock.nowMs();
+    return table.hold(connection, heldBytes);
+  }
+  out.writeHead(status, [...headers].flat()).flushHeaders();
+  // At most one chunk is buffered.
+  for await (const chunk of chunksOf(response, request.signal)) {
+    if (out.write(chunk)) continue;
+    connection.stalledSinceMs ??= clock.nowMs();
+    await once(out, "drain", { signal: request.signal });
+    connection.stalledSinceMs = null;
+  }
+  // Over TLS, Deno never finishes a response whose end has no bytes.
+  if (out.chunkedEncoding) out.end();
+  else socket.destroySoon();
+}
 
 /** A request. Its signal and its stream are made only on demand, because they cost more than all of a put. */
 class IncomingRequest implements RouteRequest {
@@ -383,118 +394,4 @@ class IncomingRequest implements RouteRequest {
   abort(): void {
     (this.#aborting ??= new AbortController()).abort();
   }
-}
-
-/** Where a body goes: a response, or an upgraded socket. */
-interface BodySink {
-  readonly out: Writable;
-  readonly connection: HttpConnection;
-  readonly clock: Clock;
-  /** Aborted when the client has gone. */
-  readonly signal: AbortSignal;
-}
-
-function write(
-  { out, connection, clock }: BodySink,
-  bytes: Uint8Array,
-): boolean {
-  const hasRoom = out.write(bytes);
-  if (!hasRoom) connection.stalledSinceMs ??= clock.nowMs();
-  return hasRoom;
-}
-
-/** Lets a handler write a body until either side ends. It can read only an upgraded socket. */
-async function writeRawBody(
-  sink: BodySink,
-  begin: BeginRawResponse,
-  upgraded: net.Socket | null,
-): Promise<void> {
-  const { out, connection, signal } = sink;
-  const reader = upgraded && createSocketReader(upgraded);
-  const { promise, resolve } = Promise.withResolvers<void>();
-  const answer: RawResponse = begin({
-    write: (bytes) => !signal.aborted && write(sink, bytes),
-    end: resolve,
-    read: reader?.read ?? (() => Promise.resolve(null)),
-  });
-  const onDrain = (): void => {
-    connection.stalledSinceMs = null;
-    answer.hasRoom();
-  };
-  out.on("drain", onDrain);
-  signal.addEventListener("abort", () => resolve());
-  if (signal.aborted) resolve();
-  else answer.hasRoom();
-  await promise;
-  out.off("drain", onDrain);
-  answer.ended();
-  reader?.stop();
-}
-
-/** Copies a body with backpressure: at most one chunk is buffered. */
-async function pipeBody(
-  sink: BodySink,
-  body: ReadableStream<Uint8Array>,
-): Promise<void> {
-  const { out, connection, signal } = sink;
-  if (signal.aborted) return await body.cancel();
-  const reader = body.getReader();
-  let goOn = (): void => {};
-  out.on("drain", () => goOn());
-  signal.addEventListener("abort", () => {
-    goOn();
-    reader.cancel().catch(() => {});
-  });
-  while (true) {
-    const { value, done } = await reader.read();
-    if (done || signal.aborted) return;
-    if (write(sink, value)) continue;
-    await new Promise<void>((resolve) => goOn = resolve);
-    connection.stalledSinceMs = null;
-  }
-}
-
-/** Reads a socket chunk by chunk. */
-interface SocketReader {
-  /** Returns the next chunk; null at the end. One call at a time. */
-  read(): Promise<Uint8Array | null>;
-  /** Ends the reading. A chunk that has arrived can still be read. */
-  stop(): void;
-}
-
-/**
- * Reads a socket with backpressure: it is paused while a chunk waits for its reader.
- *
- * @param socket The socket.
- */
-export function createSocketReader(socket: net.Socket): SocketReader {
-  let unread: Uint8Array | null = null;
-  let deliver: ((chunk: Uint8Array | null) => void) | null = null;
-  let isOver = false;
-  const take = (chunk: Uint8Array): void => {
-    if (deliver === null) {
-      unread = chunk;
-      return void socket.pause();
-    }
-    deliver(chunk);
-    deliver = null;
-  };
-  const stop = (): void => {
-    isOver = true;
-    socket.off("data", take);
-    deliver?.(null);
-  };
-  socket.on("data", take).once("end", stop).once("close", stop);
-  return {
-    read(): Promise<Uint8Array | null> {
-      if (unread === null && !isOver) {
-        return new Promise((resolve) => deliver = resolve);
-      }
-      const chunk = unread;
-      unread = null;
-      socket.resume();
-      return Promise.resolve(chunk);
-    },
-    stop,
-  };
 }

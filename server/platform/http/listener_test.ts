@@ -11,7 +11,7 @@ import {
   writeToListener,
 } from "../../../tests/kits/server/http/listener_kit.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
-import { HttpListener } from "./listener.ts";
+import { listenHttp1 } from "./listener.ts";
 
 const hello = (): Response => new Response("hello");
 
@@ -190,7 +190,7 @@ Deno.test("a listener says which port is taken", () =>
     const { port } = address;
     await assertRejects(
       () =>
-        HttpListener.open({
+        listenHttp1({
           where: { host: HOST, port },
           handler: hello,
           limits: HTTP_LISTENER_LIMITS,

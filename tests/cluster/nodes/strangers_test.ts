@@ -58,7 +58,7 @@ Deno.test("a node that founds alone makes a secret, and is open to nobody on its
           "POST /raft/v1/call/order",
           "POST /raft/v1/call/founding",
           "POST /raft/v1/message",
-          "GET /raft/v1/stream/main",
+          "GET /raft/v1/stream",
         ]
       ) {
         const answer = await askAsStranger(node, what, claim);

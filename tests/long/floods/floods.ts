@@ -33,6 +33,53 @@ export const STRANGER = "stranger";
 export const READER = "reader";
 
 const HELD = new Uint8Array(4096);
+const HEADER_BOMB = headerBomb();
+
+/** 200 HTTP/2 requests in 9 KB. Each has 15 KB of headers, by referring four times to one that the first has sent. */
+function headerBomb(): Uint8Array {
+  const ascii = (text: string): Uint8Array => new TextEncoder().encode(text);
+  const frame = (
+    type: number,
+    flags: number,
+    stream: number,
+    content: number[],
+  ): number[] => [
+    0,
+    content.length >> 8,
+    content.length,
+    type,
+    flags,
+    0,
+    0,
+    stream >> 8,
+    stream,
+    ...content,
+  ];
+  const post = [0x83, 0x86, 0x84, 1, 9, ...ascii("127.0.0.1")];
+  // The header x with 3800 bytes, which goes into the dynamic table.
+  const large = [
+    0x40,
+    1,
+    ...ascii("x"),
+    0x7f,
+    0xd9,
+    0x1c,
+    ...ascii("a".repeat(3800)),
+  ];
+  const requests = Array.from(
+    { length: 200 },
+    (_, at) =>
+      frame(1, 4, 2 * at + 1, [
+        ...post,
+        ...at === 0 ? large : Array(4).fill(0xbe),
+      ]),
+  );
+  return Uint8Array.of(
+    ...ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+    ...frame(4, 0, 0, []),
+    ...requests.flat(),
+  );
+}
 
 /** The floods that a healthy cluster must survive. */
 export const FLOODS: readonly Flood[] = [
@@ -104,6 +151,16 @@ export const FLOODS: readonly Flood[] = [
         ),
       );
       while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
+    },
+  },
+  {
+    name: "HTTP/2 streams with large headers (peers)",
+    atOnce: 200,
+    perSecond: 400,
+    play: async ({ peers }, connect) => {
+      const conn = await connect(peers);
+      await conn.write(HEADER_BOMB);
+      while (await conn.read(HELD) !== null) { /* It sends no body. */ }
     },
   },
   ...(["api", "peers"] as const).map((port): Flood => ({

@@ -128,7 +128,7 @@ const ATTACKS: [string, Uint8Array][] = [
   [
     "an unproven stream opening",
     ascii(
-      "GET /raft/v1/stream/main HTTP/1.1\r\nHost: a\r\nraft-cluster: x\r\nraft-from: 2\r\nraft-to: 1\r\n\r\n",
+      "GET /raft/v1/stream HTTP/1.1\r\nHost: a\r\nraft-cluster: x\r\nraft-from: 2\r\nraft-to: 1\r\n\r\n",
     ),
   ],
   [

@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import {
   type Random,
   randomBelow,
@@ -5,10 +6,22 @@ import {
 } from "../../../../base/mod.ts";
 import type { Configuration, Entry, Message } from "../../../../raft/mod.ts";
 import {
-  ENTRY_KINDS,
-  MESSAGE_KINDS,
-  PROPOSAL_REFUSALS,
-} from "../../../../raft/transport/frame.ts";
+  encodeFrame,
+  type Frame,
+  FRAME_KINDS,
+} from "../../../../raft/transport/codec.ts";
+
+const ENTRY_KINDS = ["noop", "configuration", "command"] as const;
+const PROPOSAL_REFUSALS = [
+  "not_leader",
+  "busy",
+  "transferring",
+  "too_large",
+] as const;
+/** The kinds of all Raft messages. */
+export const MESSAGE_KINDS: readonly Message["kind"][] = FRAME_KINDS.filter((
+  kind,
+) => kind !== "ping" && kind !== "pong" && kind !== "note");
 
 /** Options for generating random messages. */
 export interface SampleOptions {
@@ -47,6 +60,7 @@ function configuration(random: Random): Configuration {
       role: pick(random, ["voter", "witness", "learner"], "voter"),
       promoteTo: pick(random, ["voter", "witness", null], null),
       address: `höst-${id}:7400`,
+      ...id === 2 ? { key: "k" } : {},
     })),
   };
 }
@@ -192,4 +206,11 @@ export function sampleMessages(
   options: SampleOptions,
 ): Message[] {
   return MESSAGE_KINDS.map((kind) => sampleMessage(random, kind, options));
+}
+
+/** Encodes frames one after the other. */
+export function encodeFrames(
+  frames: readonly Frame[],
+): Uint8Array<ArrayBuffer> {
+  return new Uint8Array(Buffer.concat(frames.map(encodeFrame)));
 }

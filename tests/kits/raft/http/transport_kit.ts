@@ -1,15 +1,14 @@
-import { formatHostPort, systemClock } from "../../../../base/mod.ts";
+import { formatHostPort, present, systemClock } from "../../../../base/mod.ts";
 import type { Message, NodeId } from "../../../../raft/mod.ts";
-import type { HelloFrame } from "../../../../raft/transport/frame.ts";
 import {
-  type Authenticator,
+  Authenticator,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
-  createAuthenticator,
   createHttpTransport,
   type HttpTransport,
   type HttpTransportLimits,
   type HttpTransportOptions,
+  identityHeaders,
   limitsFrom,
   randomToken,
   type SignedRequest,
@@ -41,7 +40,6 @@ export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
   rttIntervalMs: 40,
   silenceMs: 300,
   stallMs: 200,
-  bulkIdleMs: 400,
 };
 
 /** The secret of a cluster under test. */
@@ -54,7 +52,7 @@ const POLL_MS = 2;
 
 /** Creates an authenticator that signs and verifies requests with a secret. */
 export function authenticatorOf(secret: Uint8Array): Authenticator {
-  return createAuthenticator({
+  return new Authenticator({
     ...limitsFrom(),
     secret: () => secret,
     keys: null,
@@ -62,17 +60,26 @@ export function authenticatorOf(secret: Uint8Array): Authenticator {
   });
 }
 
-/** Signs the hello frame with which a fake peer responds to a stream request. */
-export function proveHello(request: Request, hello: HelloFrame): HelloFrame {
-  const signedRequest = signedRequestOf(request, new Uint8Array(0));
-  if (signedRequest === null) {
-    throw new Error("The request does not say who asks");
-  }
-  const { mac } = authenticatorOf(TEST_SECRET).signResponse(
-    signedRequest,
-    hello,
+/** Returns the headers with which a fake peer accepts a stream request. */
+export function proveStream(
+  request: Request,
+  bootId: string,
+  secret: Uint8Array = TEST_SECRET,
+): Record<string, string> {
+  const signedRequest = present(
+    signedRequestOf(request, new Uint8Array(0)),
+    "the sender of the request",
   );
-  return { ...hello, proof: mac };
+  const responder = {
+    nodeId: signedRequest.to,
+    incarnation: 1,
+    bootId,
+    content: null,
+  };
+  return identityHeaders(
+    responder,
+    authenticatorOf(secret).signResponse(signedRequest, responder),
+  );
 }
 
 /** Passes a signed request from node 2 directly to node 1's handler, bypassing the network. */
@@ -83,10 +90,7 @@ export async function sendRawRequest(
   },
 ): Promise<Response> {
   const origin = "http://127.0.0.1";
-  const info: Deno.ServeHandlerInfo = {
-    remoteAddr: { transport: "tcp", hostname: "127.0.0.1", port: 40_000 },
-    completed: Promise.resolve(),
-  };
+  const info = { host: "127.0.0.1" };
   const challenge = await handler(new Request(origin + CHALLENGE_PATH), info);
   const signedRequest: SignedRequest = {
     method,

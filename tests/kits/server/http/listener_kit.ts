@@ -4,8 +4,9 @@ import {
   type HttpListenerLimits,
 } from "../../../../server/platform/http/connection_table.ts";
 import {
-  HttpListener,
-  type HttpListenerOptions,
+  type Http1Options,
+  type HttpListener,
+  listenHttp1,
 } from "../../../../server/platform/http/listener.ts";
 
 export const HOST = "127.0.0.1";
@@ -15,14 +16,14 @@ const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 /** Runs a test with an HTTP listener, and closes it even after a failure. */
 export async function withHttpListener(
   limits: Partial<HttpListenerLimits>,
-  handler: HttpListenerOptions["handler"],
+  handler: Http1Options["handler"],
   run: (
     httpListener: HttpListener,
     url: string,
     client: Deno.HttpClient,
   ) => Promise<void>,
 ): Promise<void> {
-  const httpListener = await HttpListener.open({
+  const httpListener = await listenHttp1({
     where: { host: HOST, port: 0 },
     handler,
     limits: { ...HTTP_LISTENER_LIMITS, ...QUICK, ...limits },

@@ -1,16 +1,15 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
-import { DEFAULT_LIMITS } from "./peer_protocol.ts";
-import { retryDelayMs } from "./receiver.ts";
+import { retryDelayMs } from "./peer.ts";
+import { DEFAULT_LIMITS } from "./protocol.ts";
 
-Deno.test("retryDelayMs() begins at once, grows, and is patient with who refuses for long", () => {
+Deno.test("retryDelayMs() grows, and more so once a peer has refused for long", () => {
   const random = seededRandom(1);
-  const first = { failures: 0, refused: true };
-  assertEquals(retryDelayMs(first, DEFAULT_LIMITS, random), 0);
   for (let failures = 1; failures < 2000; failures++) {
     for (const refused of [true, false]) {
       const delayMs = retryDelayMs(
-        { failures, refused },
+        failures,
+        refused,
         DEFAULT_LIMITS,
         random,
       );

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { formatHostPort } from "../../base/mod.ts";
-import { parseAddress } from "./peer_protocol.ts";
+import { limitsFrom, parseAddress } from "./protocol.ts";
 
 Deno.test("parseAddress() reads names, IPv4 and IPv6, and formatAddress() writes them back", () => {
   for (
@@ -27,6 +27,26 @@ Deno.test("parseAddress() refuses what is not host:port", async (t) => {
         error = thrown;
       }
       assertEquals(error instanceof TypeError, true);
+    });
+  }
+});
+
+Deno.test("limitsFrom() refuses limits that cannot work together", async (t) => {
+  const wrong = [
+    { maxQueueBytes: 1000 },
+    { silenceMs: 100 },
+    { pingIntervalMs: 0 },
+    { openTimeoutMs: 1.5 },
+  ];
+  for (const limits of wrong) {
+    await t.step(JSON.stringify(limits), () => {
+      let name = "";
+      try {
+        limitsFrom(limits);
+      } catch (error) {
+        if (error instanceof Error) name = error.name;
+      }
+      assertEquals(name, "InvariantError");
     });
   }
 });

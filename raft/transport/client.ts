@@ -1,0 +1,295 @@
+import { chunksOf, type HostPort, type Timer } from "../../base/mod.ts";
+import type { NodeId } from "../core/mod.ts";
+import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
+import {
+  BOOT_HEADER,
+  CHALLENGE_HEADER,
+  CHALLENGE_PATH,
+  HANDSHAKE_REFUSALS,
+  HandshakeRefusedError,
+  INCARNATION_HEADER,
+  isHandshakeRefusal,
+  NODE_HEADER,
+  otherProtocolError,
+  parseAddress,
+  type PeerContext,
+  randomToken,
+  readProof,
+  readWireVersion,
+  REFUSAL_HEADER,
+  type ServePeer,
+  signedRequestHeaders,
+  STREAM_PATH,
+  Watchdog,
+  WIRE_VERSION,
+} from "./protocol.ts";
+
+/** Calls share their connections for this long. No longer: one to a vanished peer swallows every call. */
+const SHARED_CLIENT_MS = 1000;
+const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
+
+/** How a node listens and connects, for example with TLS. */
+export interface PeerDialer {
+  listen(where: HostPort, serve: ServePeer): Promise<PeerListener>;
+  /** Returns the certificates with which to call an address; null to call it in clear. */
+  tlsFor(
+    address: HostPort,
+    signal: AbortSignal,
+  ): Promise<Deno.CreateHttpClientOptions | null>;
+  /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
+  describeTlsError(error: unknown): string | null;
+}
+
+export interface PeerListener {
+  readonly address: HostPort;
+  /** Closes the server and all its connections. */
+  close(): Promise<void>;
+}
+
+/** Speaks in clear, and has no limits on connections. */
+export const PLAINTEXT_DIALER: PeerDialer = {
+  listen({ host: hostname, port }, serve): Promise<PeerListener> {
+    const abort = new AbortController();
+    const { addr, finished } = Deno.serve(
+      { hostname, port, signal: abort.signal, onListen: () => {} },
+      (request, { remoteAddr }) =>
+        serve(request, { host: remoteAddr.hostname }),
+    );
+    return Promise.resolve({
+      address: { host: addr.hostname, port: addr.port },
+      close(): Promise<void> {
+        // Not shutdown(): it waits for streams that never end.
+        abort.abort();
+        return finished;
+      },
+    });
+  },
+  tlsFor: () => Promise.resolve(null),
+  describeTlsError: () => null,
+};
+
+/** The target of a call. */
+export interface CalledPeer {
+  /** Null where only the address is known. */
+  readonly id: NodeId | null;
+  /** `host:port` */
+  readonly address: string;
+}
+
+/**
+ * Sends requests to peers with `fetch`, and authenticates both ends. Its methods throw
+ * {@linkcode HandshakeRefusedError} if one end rejects the other, and `TypeError` if the connection fails.
+ *
+ * A stream has an HTTP/2 connection of its own. Other requests use HTTP/1.1: Deno's client leaves Nagle's algorithm
+ * on, which costs a request on a new HTTP/2 connection 40 ms, and a failover waits for calls.
+ */
+export class PeerClient {
+  readonly #context: PeerContext;
+  readonly #dialer: PeerDialer;
+  /** By scheme. A stranger can cause many calls, and each TLS handshake takes time and memory. */
+  readonly #shared = new Map<string, Deno.HttpClient>();
+  #timer: Timer | null = null;
+  #isClosed = false;
+
+  constructor(context: PeerContext, dialer: PeerDialer) {
+    this.#context = context;
+    this.#dialer = dialer;
+  }
+
+  /** Posts a body, and returns that of the response, which the peer's proof covers. */
+  async post(
+    peer: CalledPeer,
+    path: string,
+    body: Uint8Array<ArrayBuffer>,
+    { timeoutMs, signal }: CallTimeout,
+  ): Promise<Uint8Array> {
+    using watchdog = new Watchdog(this.#context.clock, signal);
+    watchdog.arm(
+      timeoutMs,
+      `${peer.address} did not answer in ${timeoutMs} ms`,
+    );
+    const [request, response] = await this.#request(
+      peer,
+      path,
+      body,
+      watchdog.signal,
+    );
+    const content = await response.bytes();
+    await this.#verify(request, response, content);
+    return content;
+  }
+
+  /** Opens a stream or a download. The peer's proof covers its identity, but not the body. */
+  async open(
+    peer: CalledPeer,
+    path: string,
+    signal: AbortSignal,
+  ): Promise<{
+    readonly bootId: string;
+    readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>>;
+  }> {
+    const [request, response] = await this.#request(
+      peer,
+      path,
+      new Uint8Array(),
+      signal,
+    );
+    const { bootId } = await this.#verify(request, response, null);
+    return { bootId, chunks: chunksOf(response, signal) };
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#retireShared();
+  }
+
+  /** Requests in flight go on. */
+  #retireShared(): void {
+    this.#timer?.cancel();
+    this.#timer = null;
+    for (const client of this.#shared.values()) client.close();
+    this.#shared.clear();
+  }
+
+  #sharedClient(
+    scheme: string,
+    tls: Deno.CreateHttpClientOptions | null,
+  ): Deno.HttpClient {
+    const { clock } = this.#context;
+    this.#timer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
+    const client = this.#shared.get(scheme) ??
+      createDirectClient({ ...tls, http2: false });
+    this.#shared.set(scheme, client);
+    return client;
+  }
+
+  /** Fetches a challenge, and answers it with the request. The response's body is unread. */
+  async #request(
+    peer: CalledPeer,
+    path: string,
+    body: Uint8Array<ArrayBuffer>,
+    signal: AbortSignal,
+  ): Promise<[SignedRequest, Response]> {
+    const { self, authenticator, keys } = this.#context;
+    const tls = await this.#dialer.tlsFor(parseAddress(peer.address), signal);
+    const scheme = tls ? "https" : "http";
+    const isStream = path === STREAM_PATH;
+    using own = isStream || this.#isClosed
+      ? createDirectClient({ ...tls, http1: !isStream, http2: isStream })
+      : null;
+    const send = (path: string, init?: RequestInit): Promise<Response> =>
+      fetch(`${scheme}://${peer.address}${path}`, {
+        ...init,
+        client: own ?? this.#sharedClient(scheme, tls),
+        redirect: "error",
+        signal,
+      }).catch((error) => {
+        const why = this.#dialer.describeTlsError(error);
+        if (why === null) throw error;
+        throw new HandshakeRefusedError("untrusted", `${peer.address}: ${why}`);
+      });
+
+    const challenge = await send(CHALLENGE_PATH);
+    await challenge.body?.cancel();
+    ensureAccepted(challenge, "A request for a challenge");
+    const nodeId = Number(challenge.headers.get(NODE_HEADER));
+    const version = readWireVersion(challenge.headers);
+    if (version !== WIRE_VERSION) throw otherProtocolError(nodeId, version);
+
+    const method = isStream ? "GET" : "POST";
+    const request: SignedRequest = {
+      method,
+      path,
+      clusterId: self.clusterId,
+      from: self.nodeId,
+      incarnation: self.incarnation,
+      bootId: self.bootId,
+      to: peer.id ?? nodeId,
+      nonce: randomToken(),
+      challenge: challenge.headers.get(CHALLENGE_HEADER) ?? "",
+      version,
+      configurationIndex: keys?.ownIndex() ?? 0,
+      body,
+    };
+    const headers = signedRequestHeaders(
+      request,
+      authenticator.signRequest(request),
+    );
+    const response = await send(path, {
+      method,
+      headers,
+      body: isStream ? null : body,
+    });
+    // The agent may close PostgreSQL when it learns of its removal, so that refusal needs a proof.
+    if (response.headers.get(REFUSAL_HEADER) === "removed") {
+      const claim = "that this node was removed";
+      await this.#verify(request, response, removedContent(request), claim);
+    }
+    if (!response.ok) await response.body?.cancel();
+    ensureAccepted(response, `${method} ${path} to node ${request.to}`);
+    return [request, response];
+  }
+
+  async #verify(
+    request: SignedRequest,
+    { headers, body }: Response,
+    content: Uint8Array | null,
+    claim = "who it is",
+  ): Promise<Responder> {
+    const { authenticator } = this.#context;
+    const responder = {
+      nodeId: request.to,
+      incarnation: Number(headers.get(INCARNATION_HEADER)),
+      bootId: headers.get(BOOT_HEADER) ?? "",
+      content,
+    };
+    if (authenticator.verifyResponse(request, responder, readProof(headers))) {
+      return responder;
+    }
+    if (!body?.locked) await body?.cancel();
+    throw new HandshakeRefusedError(
+      "unproven",
+      `Node ${request.to} did not prove ${claim}`,
+    );
+  }
+}
+
+/** The limits of a call. */
+export interface CallTimeout {
+  /** The timeout of the whole call. */
+  readonly timeoutMs: number;
+  readonly signal?: AbortSignal;
+}
+
+function ensureAccepted({ ok, status, headers }: Response, what: string): void {
+  if (ok) return;
+  const named = headers.get(REFUSAL_HEADER) ?? "";
+  const reason = isHandshakeRefusal(named) ? named : "malformed";
+  throw new HandshakeRefusedError(
+    reason,
+    `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`,
+  );
+}
+
+/**
+ * A client that ignores `HTTP_PROXY` and its kin: through a proxy, a refused connection would prove nothing. Deno has
+ * no option for that, and reads the variables when a client is made.
+ */
+export function createDirectClient(
+  options: Deno.CreateHttpClientOptions,
+): Deno.HttpClient {
+  if (
+    !PROXY_VARIABLES.some((name) =>
+      Deno.env.has(name) || Deno.env.has(name.toLowerCase())
+    )
+  ) return Deno.createHttpClient(options);
+  const former = Deno.env.get("NO_PROXY");
+  // The star matches only names.
+  Deno.env.set("NO_PROXY", "*,0.0.0.0/0,::/0");
+  try {
+    return Deno.createHttpClient(options);
+  } finally {
+    if (former === undefined) Deno.env.delete("NO_PROXY");
+    else Deno.env.set("NO_PROXY", former);
+  }
+}

@@ -1,0 +1,334 @@
+import {
+  type Clock,
+  type HostPort,
+  invariant,
+  type Random,
+  splitHostPort,
+  type Timer,
+} from "../../base/mod.ts";
+import type { NodeId } from "../core/mod.ts";
+import type {
+  Authenticator,
+  AuthProof,
+  MemberKeys,
+  Responder,
+  SignedRequest,
+} from "./auth.ts";
+import { isNodeId } from "./codec.ts";
+
+/** The number of the protocol: of all that peers send each other, the replicated state included. */
+export const WIRE_VERSION = 6;
+/** The path that issues challenges. */
+export const CHALLENGE_PATH = "/raft/v1/challenge";
+/** The path that accepts single messages while no stream is established. */
+export const MESSAGE_PATH = "/raft/v1/message";
+/** The path whose response is the stream of the responder's frames. */
+export const STREAM_PATH = "/raft/v1/stream";
+/** The path prefix of named calls. */
+export const CALL_PATH = "/raft/v1/call/";
+/** The path prefix of downloads, whose bodies are too large for a call. */
+export const DOWNLOAD_PATH = "/raft/v1/feed/";
+
+/** The responder's id, for callers that know only its address. */
+export const NODE_HEADER = "raft-node";
+export const INCARNATION_HEADER = "raft-incarnation";
+export const BOOT_HEADER = "raft-boot";
+export const CHALLENGE_HEADER = "raft-challenge";
+/** The HMAC. */
+export const PROOF_HEADER = "raft-proof";
+const SIGNATURE_HEADER = "raft-signature";
+export const VERSION_HEADER = "raft-version";
+/** A {@linkcode HandshakeRefusal}. */
+export const REFUSAL_HEADER = "raft-refusal";
+
+/** What all parts of a transport share. */
+export interface PeerContext {
+  /** The identity that this node presents. */
+  readonly self: Omit<Responder, "content"> & { readonly clusterId: string };
+  readonly authenticator: Authenticator;
+  /** Null if members authenticate by the secret alone. */
+  readonly keys: Pick<MemberKeys, "memberOf" | "ownIndex"> | null;
+  readonly limits: HttpTransportLimits;
+  readonly clock: Clock;
+  readonly random: Random;
+}
+
+/** Why a peer refused this node or failed authentication itself, in words for this node. */
+export const HANDSHAKE_REFUSALS = {
+  foreign_cluster: "it belongs to another cluster",
+  wrong_node: "another node answers there",
+  wrong_name:
+    "it has another name; call it by its raft.advertise or its IP address",
+  wrong_secret: "the secrets of the two differ",
+  stale_challenge: "its challenge had expired",
+  malformed: "it did not understand the request",
+  unavailable: "the peer is not accepting requests now",
+  unproven: "the peer failed authentication",
+  unknown_member: "it does not know this node as a member yet",
+  wrong_key: "it knows this node by another key",
+  removed: "this node was removed from the cluster",
+  other_protocol:
+    "it speaks another protocol; run the same pgraft on all nodes",
+  untrusted: "one of the two does not accept the other's certificate",
+} as const;
+
+export type HandshakeRefusal = keyof typeof HANDSHAKE_REFUSALS;
+
+export function isHandshakeRefusal(text: string): text is HandshakeRefusal {
+  return Object.hasOwn(HANDSHAKE_REFUSALS, text);
+}
+
+/** Thrown when a peer refused this node, or failed authentication itself. */
+export class HandshakeRefusedError extends Error {
+  override readonly name = "HandshakeRefusedError";
+  readonly reason: HandshakeRefusal;
+
+  constructor(reason: HandshakeRefusal, message: string) {
+    super(message);
+    this.reason = reason;
+  }
+}
+
+export function otherProtocolError(
+  peer: NodeId,
+  version: number,
+): HandshakeRefusedError {
+  const what = version > WIRE_VERSION
+    ? `a newer pgraft, which speaks protocol ${version} instead of ${WIRE_VERSION}`
+    : `an earlier commit of pgraft, which does not speak protocol ${WIRE_VERSION}`;
+  return new HandshakeRefusedError(
+    "other_protocol",
+    `Node ${peer} runs ${what}: run the same pgraft on all nodes`,
+  );
+}
+
+/** The headers with which the sender of a request or a response proves who it is. */
+export function identityHeaders(
+  { incarnation, bootId }: Pick<Responder, "incarnation" | "bootId">,
+  { mac, signature }: AuthProof,
+): Record<string, string> {
+  return {
+    [INCARNATION_HEADER]: String(incarnation),
+    [BOOT_HEADER]: bootId,
+    [PROOF_HEADER]: mac,
+    [SIGNATURE_HEADER]: signature,
+  };
+}
+
+/** Encodes a request's signed fields and proof. A web page can't send them across origins without a CORS preflight. */
+export function signedRequestHeaders(
+  request: SignedRequest,
+  proof: AuthProof,
+): Record<string, string> {
+  return {
+    "raft-cluster": encodeURIComponent(request.clusterId),
+    "raft-from": String(request.from),
+    "raft-to": String(request.to),
+    "raft-nonce": request.nonce,
+    "raft-configuration": String(request.configurationIndex),
+    [VERSION_HEADER]: String(request.version),
+    [CHALLENGE_HEADER]: request.challenge,
+    ...identityHeaders(request, proof),
+  };
+}
+
+export function readProof(headers: Headers): AuthProof {
+  return {
+    mac: headers.get(PROOF_HEADER) ?? "",
+    signature: headers.get(SIGNATURE_HEADER) ?? "",
+  };
+}
+
+/** Returns the protocol that a peer speaks; 0 if it names none. */
+export function readWireVersion(headers: Headers): number {
+  return numberIn(headers, VERSION_HEADER) || 0;
+}
+
+function numberIn(headers: Headers, name: string): number {
+  const text = headers.get(name) ?? "";
+  return /^\d{1,16}$/.test(text) ? Number(text) : NaN;
+}
+
+function clusterIn(headers: Headers): string | null {
+  try {
+    return decodeURIComponent(headers.get("raft-cluster") ?? "") || null;
+  } catch {
+    return null;
+  }
+}
+
+/** Parses the signed fields of a request. Returns null if one is missing or invalid. */
+export function signedRequestOf(
+  request: Request,
+  body: Uint8Array,
+): SignedRequest | null {
+  const { headers } = request;
+  const clusterId = clusterIn(headers);
+  const from = numberIn(headers, "raft-from");
+  const to = numberIn(headers, "raft-to");
+  const incarnation = numberIn(headers, INCARNATION_HEADER);
+  const bootId = headers.get(BOOT_HEADER) ?? "";
+  const nonce = headers.get("raft-nonce") ?? "";
+  if (clusterId === null || !isNodeId(from) || !isNodeId(to)) return null;
+  if (!Number.isSafeInteger(incarnation)) return null;
+  if (!isToken(bootId) || !isToken(nonce)) return null;
+  return {
+    method: request.method,
+    path: pathOf(request),
+    clusterId,
+    from,
+    incarnation,
+    bootId,
+    to,
+    nonce,
+    challenge: headers.get(CHALLENGE_HEADER) ?? "",
+    version: readWireVersion(headers),
+    configurationIndex: numberIn(headers, "raft-configuration") || 0,
+    body,
+  };
+}
+
+/** Returns a request's raw path. It avoids the URL parser, which fails if the caller sent an invalid `Host`. */
+export function pathOf({ url }: Pick<Request, "url">): string {
+  const start = url.indexOf("/", url.indexOf("//") + 2);
+  return start < 0 ? "/" : url.slice(start).replace(/[?#].*$/s, "");
+}
+
+function isToken(text: string): boolean {
+  return /^[0-9a-f]{32}$/.test(text);
+}
+
+/** Draws 128 random bits as hexadecimal digits. */
+export function randomToken(): string {
+  return crypto.getRandomValues(new Uint8Array(16)).toHex();
+}
+
+/** The transport's default limits. */
+export const DEFAULT_LIMITS = {
+  /** The largest frame that is sent or accepted. */
+  maxFrameBytes: 8 * 1024 * 1024,
+  /** The total size of ordered messages queued per peer. */
+  maxQueueBytes: 16 * 1024 * 1024,
+  /** The number of ordered messages queued per peer. */
+  maxQueueMessages: 4096,
+  /** The number of queued heartbeats, votes and other urgent frames; the oldest is dropped. */
+  maxUrgentMessages: 1024,
+  /** A write to a stream takes no more frames once it has this size. */
+  maxChunkBytes: 64 * 1024,
+  /** The largest note. */
+  maxNoteBytes: 64 * 1024,
+  /** The largest request body. */
+  maxRequestBytes: 1000,
+  /** How many requests may be under way to one peer. */
+  maxRequestsInFlight: 4,
+  /** How many requests of one address are served at once, established streams not counted. */
+  maxServedRequests: 256,
+  /** How many nodes outside the peer list may have a stream. */
+  maxStrangers: 32,
+  /** How many used challenges are stored; beyond that, requests are refused. */
+  maxUsedChallenges: 4096,
+  /** How long a challenge can be answered. */
+  challengeMs: 5000,
+  /** The timeout of a stream's handshake. */
+  openTimeoutMs: 1000,
+  /** How long any other request may take, at either end. */
+  requestTimeoutMs: 500,
+  /** How long a probe waits for a refused connection before it reports the peer as present. */
+  probeTimeoutMs: 50,
+  /** The interval between pings on an idle stream. */
+  pingIntervalMs: 250,
+  /** How often the round trip is measured, also on a busy stream. */
+  rttIntervalMs: 1000,
+  /** A stream that receives nothing for this long is reopened. */
+  silenceMs: 1000,
+  /** A stream whose receiver reads nothing for this long is closed. */
+  stallMs: 2000,
+  /** The initial backoff between reconnects; the first reconnect is immediate. */
+  retryMinMs: 10,
+  /** The longest delay between attempts. */
+  retryMaxMs: 500,
+  /** The longest delay in the first seconds in which the peer refuses connections. */
+  retryRefusedMs: 100,
+  /** A stream that lasted this long resets the backoff. */
+  stableMs: 1000,
+};
+
+export type HttpTransportLimits = Readonly<typeof DEFAULT_LIMITS>;
+
+/** Applies the defaults to the limits and validates them. */
+export function limitsFrom(
+  given: Partial<HttpTransportLimits> = {},
+): HttpTransportLimits {
+  const limits = { ...DEFAULT_LIMITS, ...given };
+  for (const [name, value] of Object.entries(limits)) {
+    invariant(
+      Number.isSafeInteger(value) && value > 0,
+      `the limit ${name} is a whole number above 0, got ${value}`,
+    );
+  }
+  invariant(
+    limits.maxQueueBytes >= limits.maxFrameBytes,
+    "the largest frame fits in an empty queue",
+  );
+  invariant(
+    limits.silenceMs >= 2 * limits.pingIntervalMs,
+    "silenceMs is at least twice pingIntervalMs",
+  );
+  return limits;
+}
+
+/**
+ * Parses `host:port`. An IPv6 address must be in brackets.
+ *
+ * @throws {TypeError} For any other text.
+ */
+export function parseAddress(address: string): HostPort {
+  const parts = splitHostPort(address);
+  if (parts !== null) return parts;
+  throw new TypeError(`Address "${address}" is not host:port`);
+}
+
+/** An abort signal with a timeout that can be set again and again. */
+export class Watchdog implements Disposable {
+  readonly #abort = new AbortController();
+  readonly signal: AbortSignal = this.#abort.signal;
+  readonly #clock: Clock;
+  readonly #parent: AbortSignal | undefined;
+  readonly #follow = (): void => this.#abort.abort(this.#parent?.reason);
+  #timer: Timer | null = null;
+
+  constructor(clock: Clock, parent: AbortSignal | undefined) {
+    this.#clock = clock;
+    this.#parent = parent;
+    parent?.addEventListener("abort", this.#follow);
+    if (parent?.aborted) this.#follow();
+  }
+
+  arm(timeoutMs: number, why: string): void {
+    this.disarm();
+    this.#timer = this.#clock.after(timeoutMs, () => this.abort(why));
+  }
+
+  disarm(): void {
+    this.#timer?.cancel();
+  }
+
+  abort(why: string): void {
+    this.#abort.abort(new Error(why));
+  }
+
+  [Symbol.dispose](): void {
+    this.disarm();
+    this.#parent?.removeEventListener("abort", this.#follow);
+  }
+}
+
+/** Serves a request on the peer port. */
+export type ServePeer = (
+  request: Request,
+  caller: {
+    readonly host: string;
+    /** Called once the request has shown a valid credential. */
+    readonly trust?: () => void;
+  },
+) => Promise<Response>;

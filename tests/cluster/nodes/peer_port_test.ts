@@ -1,0 +1,391 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { setImmediate } from "node:timers/promises";
+import { present, systemClock, writeAll } from "../../../base/mod.ts";
+import type { Message } from "../../../raft/mod.ts";
+import {
+  CHALLENGE_PATH,
+  type HttpTransportLimits,
+  type PeerDialer,
+  PLAINTEXT_DIALER,
+} from "../../../raft/transport/mod.ts";
+import type { HttpListenerStats } from "../../../server/platform/http/connection_table.ts";
+import {
+  openTlsStore,
+  type TlsStore,
+} from "../../../server/platform/http/tls_store.ts";
+import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
+import { freePort } from "../../kits/base/ports.ts";
+import {
+  makeAuthority,
+  withCertificates,
+} from "../../kits/certificates/mod.ts";
+import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
+import {
+  introduce,
+  startTransportNode,
+  type TransportTestNode,
+  untilTransport,
+} from "../../kits/raft/http/transport_kit.ts";
+
+/** Nothing times out on a starved machine. */
+const PATIENT: Partial<HttpTransportLimits> = {
+  silenceMs: 60_000,
+  stallMs: 60_000,
+  openTimeoutMs: 60_000,
+  requestTimeoutMs: 60_000,
+};
+
+interface Node extends TransportTestNode {
+  /** How many connections its listener has. */
+  accepted(): number;
+  /** How many it has closed for lack of room. */
+  displaced(): number;
+}
+
+interface NodeOptions {
+  readonly tls?: TlsStore;
+  readonly wire?: PeerDialer;
+  readonly port?: number;
+  readonly limits?: Partial<HttpTransportLimits>;
+}
+
+async function start(
+  stack: AsyncDisposableStack,
+  id: number,
+  { tls, wire, port = freePort(), limits }: NodeOptions = {},
+): Promise<Node> {
+  let stats = (): HttpListenerStats | null => null;
+  const node = await startTransportNode(id, {
+    listen: { host: "127.0.0.1", port },
+    limits: { ...PATIENT, ...limits },
+    onCall: (_name, body) => Promise.resolve(body.slice()),
+    onDownload: () =>
+      Promise.resolve(
+        ReadableStream.from(
+          async function* (): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+            yield new Uint8Array(1 << 20);
+            throw new Error("The source has failed");
+          }(),
+        ),
+      ),
+    wire: wire ?? createPeerDialer({
+      clock: systemClock(),
+      tls: tls ?? null,
+      isOptional: false,
+      onTlsFailure: () => {},
+      onListening: (read) => stats = read,
+    }),
+  });
+  stack.defer(() => node.transport.stop());
+  return {
+    ...node,
+    accepted: () => stats()?.connections ?? 0,
+    displaced: () => stats()?.cuts.displaced ?? 0,
+  };
+}
+
+function append(from: number, to: number, index: number, bytes = 10): Message {
+  const data = new Uint8Array(bytes).fill(index);
+  return {
+    kind: "append",
+    ...{ from, to, fromIncarnation: 1, toIncarnation: 1, term: 1 },
+    ...{ prevIndex: index, prevTerm: 1, commit: 0 },
+    entries: [{ index: index + 1, term: 1, kind: "command", data }],
+  };
+}
+
+function receives(node: Node, from: Node): boolean {
+  const peer = node.transport.stats().get(from.id);
+  return peer !== undefined && peer.receivingSinceMs !== null;
+}
+
+/** Each has the other's stream, and no connection of an earlier attempt. */
+function untilSettled(low: Node, high: Node): Promise<void> {
+  return untilTransport(
+    "one connection each way",
+    () =>
+      low.accepted() === 1 && high.accepted() === 1 && receives(low, high) &&
+      receives(high, low),
+  );
+}
+
+/** Sends until a message arrives. */
+async function untilHeard(from: Node, to: Node): Promise<void> {
+  const before = to.messages.length;
+  await untilTransport(`node ${from.id} is heard`, () => {
+    from.transport.send(append(from.id, to.id, 0));
+    return to.messages.length > before;
+  });
+}
+
+async function startPair(
+  stack: AsyncDisposableStack,
+  options: NodeOptions = {},
+): Promise<[Node, Node]> {
+  const low = await start(stack, 1, options);
+  const high = await start(stack, 2, options);
+  introduce([low, high]);
+  await untilSettled(low, high);
+  return [low, high];
+}
+
+async function assertCarriesInOrder(options: NodeOptions): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const low = await start(stack, 1, options);
+  const high = await start(stack, 2, options);
+  const ways = [[low, high], [high, low]] as const;
+  let sent = 0;
+  const send = (bytes: number): void => {
+    for (const [from, to] of ways) {
+      from.transport.send(append(from.id, to.id, sent, bytes));
+    }
+    sent += 1;
+  };
+  introduce([low, high]);
+  await untilSettled(low, high);
+  for (const bytes of [1000, 3_000_000, 1, 3_000_000, 70_000]) send(bytes);
+  for (const [from, to] of ways) {
+    await untilTransport("all have come", () => to.messages.length >= sent);
+    assertEquals(
+      to.messages.map((one) => one.kind === "append" && one.prevIndex),
+      [...Array(sent).keys()],
+    );
+    assertEquals(to.evidence, [`present ${from.id}`]);
+  }
+}
+
+Deno.test("two nodes keep one stream each way, which carries messages in order", () =>
+  assertCarriesInOrder({}));
+
+Deno.test("two nodes keep one stream each way over TLS", () =>
+  withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    const files = await authority.issue("node");
+    const tls = await openTlsStore({
+      files: { section: "raft", ...files, ca: authority.ca },
+      use: {
+        name: { host: "127.0.0.1", setting: "raft.advertise" },
+        isCaller: true,
+      },
+      asksCallers: true,
+      clock: systemClock(),
+      events: { renewed: () => {}, failed: () => {}, ending: () => {} },
+    });
+    try {
+      await assertCarriesInOrder({ tls });
+    } finally {
+      await tls.stop();
+    }
+  }));
+
+for (const id of [1, 2]) {
+  Deno.test(`node ${id} is reported gone when it stops, and talks again when it is back`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const [low, high] = await startPair(stack);
+    const [leaving, staying] = id === 1 ? [low, high] : [high, low];
+    const { port } = present(leaving.transport.address(), "an address");
+    await leaving.transport.stop();
+    await untilTransport(
+      "it is gone",
+      () => staying.evidence.includes(`gone ${id}`),
+    );
+    const back = await start(stack, id, { port });
+    introduce([back, staying]);
+    await (id === 1 ? untilSettled(back, high) : untilSettled(low, back));
+    await untilHeard(back, staying);
+    await untilHeard(staying, back);
+  });
+
+  Deno.test(`messages reach node ${id} while those from it are cut`, async () => {
+    await using stack = new AsyncDisposableStack();
+    // Only the node that hears nothing may give up: a break during the cut would be for good.
+    const limitsOf = (own: number): NodeOptions => ({
+      limits: own === id ? {} : { silenceMs: 1000, openTimeoutMs: 1000 },
+    });
+    const low = await start(stack, 1, limitsOf(1));
+    const high = await start(stack, 2, limitsOf(2));
+    const [mute, other] = id === 1 ? [low, high] : [high, low];
+    const toMute = stack.use(new CutProxy(mute.address));
+    const toOther = stack.use(new CutProxy(other.address));
+    mute.transport.setPeers(new Map([[other.id, toOther.address]]));
+    other.transport.setPeers(new Map([[mute.id, toMute.address]]));
+    await untilSettled(low, high);
+    const fromMute = [toMute.fromNode, toOther.toNode];
+    for (const valve of fromMute) valve.cut();
+    await untilTransport("it is silent", () => !receives(other, mute));
+    await untilHeard(other, mute);
+    assertEquals([other.messages, other.refusals], [[], []]);
+    for (const valve of fromMute) valve.heal();
+    await untilHeard(mute, other);
+    await untilSettled(low, high);
+    assert(!other.evidence.includes(`gone ${id}`), other.evidence.join());
+  });
+
+  Deno.test(`node ${id} is no longer heard once it is no member`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const [low, high] = await startPair(stack);
+    const [former, member] = id === 1 ? [low, high] : [high, low];
+    member.transport.setPeers(new Map());
+    former.transport.send(append(id, member.id, 0));
+    await untilTransport(
+      "it sends no more",
+      () => former.transport.stats().get(member.id)?.sending === false,
+    );
+    assertEquals(member.messages, []);
+  });
+
+  Deno.test(`node ${id} hears a peer that cannot call it, and is not heard`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const caller = await start(stack, id);
+    const called = await start(stack, 3 - id);
+    caller.transport.setPeers(new Map([[called.id, called.address]]));
+    called.transport.setPeers(new Map([[id, `127.0.0.1:${freePort()}`]]));
+    await untilHeard(called, caller);
+    assertEquals(caller.transport.stats().get(called.id)?.sending, false);
+    assertEquals([called.messages, called.evidence], [[], []]);
+  });
+
+  Deno.test(`node ${id} talks both ways to a peer that has no front`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const node = await start(stack, id);
+    const plain = await start(stack, 3 - id, { wire: PLAINTEXT_DIALER });
+    introduce([node, plain]);
+    await untilHeard(node, plain);
+    await untilHeard(plain, node);
+    assertEquals([node.refusals, plain.refusals], [[], []]);
+  });
+}
+
+function portOf({ transport }: Node): Deno.ConnectOptions {
+  return {
+    hostname: "127.0.0.1",
+    port: present(transport.address(), "an address").port,
+  };
+}
+
+Deno.test("the peer port serves HTTP/2, and checks the name that was asked for", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { port } = portOf(await start(stack, 1));
+  const proxy = { transport: "tcp", hostname: "127.0.0.1", port } as const;
+  for (const http2 of [true, false]) {
+    using client = Deno.createHttpClient({ http1: !http2, http2, proxy });
+    for (
+      const [host, status] of [["localhost", 204], [
+        "evil.example",
+        421,
+      ]] as const
+    ) {
+      const response = await fetch(`http://${host}:${port}${CHALLENGE_PATH}`, {
+        client,
+      });
+      await response.body?.cancel();
+      assertEquals(response.status, status, host);
+    }
+  }
+});
+
+Deno.test("a stranger loses its connection for many HTTP/2 requests, and members keep theirs", async () => {
+  await using stack = new AsyncDisposableStack();
+  const [low, high] = await startPair(stack);
+  using client = Deno.createHttpClient({ http1: false, http2: true });
+  const url = `http://${low.address}${CHALLENGE_PATH}`;
+  const ask = (): Promise<unknown> =>
+    fetch(url, { client }).then((response) => response.bytes(), () => {});
+  for (let round = 0; round < 3; round++) {
+    await Promise.all(Array.from({ length: 100 }, ask));
+  }
+  assert(low.displaced() > 0);
+  await untilHeard(low, high);
+  assertEquals([low.evidence, high.evidence], [["present 2"], ["present 1"]]);
+});
+
+Deno.test("a stranger loses its connection for many bytes", async () => {
+  await using stack = new AsyncDisposableStack();
+  const node = await start(stack, 1);
+  using conn = await Deno.connect(portOf(node));
+  const settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+  await writeAll(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+  await writeAll(conn, Uint8Array.from(settings));
+  // A server must ignore a frame of an unknown type.
+  const unknown = new Uint8Array(9 + 0x4000);
+  unknown.set([0, 0x40, 0, 0xee]);
+  await assertRejects(async () => {
+    while (true) await writeAll(conn, unknown);
+  });
+  assertEquals(node.displaced(), 1);
+});
+
+Deno.test("a message that was written just before a stop still arrives", async () => {
+  await using stack = new AsyncDisposableStack();
+  const [low, high] = await startPair(stack);
+  low.transport.send(append(1, 2, 0));
+  while (low.transport.stats().get(2)?.queuedMessages) await setImmediate();
+  await low.transport.stop();
+  await untilTransport("it has come", () => high.messages.length === 1);
+});
+
+Deno.test("calls that follow each other share a connection, which is then closed", async () => {
+  await using stack = new AsyncDisposableStack();
+  const caller = await start(stack, 1);
+  const called = await start(stack, 2);
+  const peer = { id: null, address: called.address };
+  for (let count = 0; count < 20; count++) {
+    await caller.transport.call(peer, "echo", new Uint8Array(), {
+      timeoutMs: 60_000,
+    });
+  }
+  assert(called.accepted() < 20);
+  await untilTransport("it is closed", () => called.accepted() === 0);
+});
+
+Deno.test("a download that fails at its source fails at its reader", async () => {
+  await using stack = new AsyncDisposableStack();
+  const caller = await start(stack, 1);
+  const { id, address } = await start(stack, 2);
+  const chunks = caller.transport.download({ id, address }, "broken", {
+    idleTimeoutMs: 60_000,
+  });
+  await assertRejects(() => Array.fromAsync(chunks), TypeError);
+});
+
+/** Asks its own peer port with 1 to 6 free files, which fails at each step of a connection in turn, and then with enough. */
+const SHORT_OF_FILES = `
+  import { systemClock } from "${import.meta.resolve("../../../base/mod.ts")}";
+  import { createPeerDialer } from "${
+  import.meta.resolve("../../../server/platform/peers/dialer.ts")
+}";
+  // A node has one too. Deno needs files to set up signals, and would do so at the first Deno.serve.
+  Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
+  const { address } = await createPeerDialer({ clock: systemClock(), tls: null, onListening() {} })
+    .listen({ host: "127.0.0.1", port: 0 }, () => new Response("served"));
+  async function ask(signal) {
+    using client = Deno.createHttpClient({});
+    return await (await fetch("http://127.0.0.1:" + address.port, { client, signal })).text();
+  }
+  for (let free = 1; free <= 6; free++) {
+    const held = [];
+    try { while (true) held.push(Deno.openSync("/dev/null")); } catch {}
+    for (const file of held.splice(0, free)) file.close();
+    await ask(AbortSignal.timeout(100)).catch(() => {});
+    for (const file of held) file.close();
+    console.log(await ask(AbortSignal.timeout(60_000)));
+  }
+  Deno.exit();
+`;
+
+Deno.test("the peer port serves again after it has run out of files", async () => {
+  const { stdout, stderr } = await new Deno.Command("prlimit", {
+    args: [
+      "--nofile=256",
+      Deno.execPath(),
+      "eval",
+      "--ext=ts",
+      "--no-check",
+      SHORT_OF_FILES,
+    ],
+  }).output();
+  const [said, errors] = [stdout, stderr].map((bytes) =>
+    new TextDecoder().decode(bytes)
+  );
+  assertEquals(said, "served\n".repeat(6), errors);
+});
