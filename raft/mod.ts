@@ -1,15 +1,16 @@
 /**
  * The Raft library: a replicated state machine over ports of your choice.
  *
- * Implement `RaftStateMachine`, take a store (`createFileLogStore` from `raft/file`,
+ * Implement `RaftStateMachine`, take a store (`createFileLogStore` from `raft/log`,
  * `createMemoryLogStore`) and a transport (`createMemoryNetwork`, `createHttpTransport` from
- * `raft/http`), and make a node with `createRaftServer`.
+ * `raft/transport`), and make a node with `createRaftServer`.
  *
  * @module
  */
 export {
   type Clock,
   type Random,
+  type RandomState,
   seededRandom,
   systemClock,
   systemRandom,

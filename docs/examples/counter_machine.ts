@@ -8,7 +8,6 @@ import {
   digestNumber,
   encodeMachineRefusal,
   type MachineRefusal,
-  oneSnapshotAtATime,
   unreadableResultError,
 } from "../../raft/node/mod.ts";
 
@@ -122,18 +121,6 @@ export function createCounterMachine(): CounterMachine {
     return tagged(ACCEPTED, value);
   }
 
-  const createSnapshot = oneSnapshotAtATime(() => {
-    let piece: Uint8Array | null = tagged(SNAPSHOT_FORMAT, value);
-    return {
-      next: () => {
-        const taken = piece;
-        piece = null;
-        return taken;
-      },
-      release: () => {},
-    };
-  });
-
   return {
     value: () => value,
     digest: () => digestNumber(DIGEST_START, value),
@@ -143,7 +130,7 @@ export function createCounterMachine(): CounterMachine {
       lastApplied = index;
       return result;
     },
-    createSnapshot,
+    createSnapshot: () => [tagged(SNAPSHOT_FORMAT, value)],
     restoreFromSnapshot: (index) =>
       restoreNumber((restored) => {
         value = restored;

@@ -305,30 +305,6 @@ interface BlankSegment {
   readonly sizeBytes: number;
 }
 
-/** Keeps one preallocated segment ready. */
-export interface SegmentAllocator {
-  /** Starts preallocating the next segment in the background, unless one is ready. */
-  prepare(sequence: number): void;
-  /**
-   * Returns a blank segment whose content and directory entry are durable.
-   *
-   * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
-   */
-  take(sequence: number, sizeBytes: number): Promise<BlankSegment>;
-  /** Reuses a blank segment found at startup. */
-  adopt(sequence: number): Promise<void>;
-  /** Waits for background work and closes the spare file. */
-  close(): Promise<void>;
-}
-
-/** Options for {@linkcode createSegmentAllocator}. */
-interface SegmentAllocatorOptions {
-  /** The normal size of a segment. */
-  readonly segmentBytes: number;
-  /** Receives background failures. */
-  readonly warn: (message: string) => void;
-}
-
 async function fill(
   files: FileSystem,
   blank: BlankSegment,
@@ -353,76 +329,92 @@ async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
   await files.remove(logSegmentName(blank.sequence));
 }
 
-/**
- * Creates a segment preallocator.
- *
- * @param files The directory.
- * @param options The size and where warnings go.
- * @returns The preallocator.
- */
-export function createSegmentAllocator(
-  files: FileSystem,
-  options: SegmentAllocatorOptions,
-): SegmentAllocator {
-  let spare: BlankSegment | null = null;
-  let pending: Promise<void> | null = null;
-  // Only one background attempt per segment, so that a nearly full disk is not filled repeatedly.
-  let attempted = false;
+/** Keeps one preallocated segment ready. */
+export class SegmentAllocator {
+  readonly #files: FileSystem;
+  /** The normal size of a segment. */
+  readonly #segmentBytes: number;
+  /** Receives background failures. */
+  readonly #warn: (message: string) => void;
+  #spare: BlankSegment | null = null;
+  #pending: Promise<void> | null = null;
+  /** Only one background attempt per segment, so that a nearly full disk is not filled repeatedly. */
+  #attempted = false;
 
-  async function make(sequence: number, sizeBytes: number): Promise<void> {
-    const found = spare;
-    const blank = found ?? {
-      sequence,
-      file: await files.create(logSegmentName(sequence)),
-      sizeBytes: 0,
-    };
-    spare = null;
+  constructor(
+    files: FileSystem,
+    segmentBytes: number,
+    warn: (message: string) => void,
+  ) {
+    this.#files = files;
+    this.#segmentBytes = segmentBytes;
+    this.#warn = warn;
+  }
+
+  /** Starts preallocating the next segment in the background, unless one is ready. */
+  prepare(sequence: number): void {
+    if (this.#spare !== null || this.#attempted) return;
+    this.#attempted = true;
+    this.#pending = this.#makeAhead(sequence);
+  }
+
+  /**
+   * Returns a blank segment whose content and directory entry are durable.
+   *
+   * @throws {DiskFullError} When it cannot be reserved; a later call tries again.
+   */
+  async take(sequence: number, sizeBytes: number): Promise<BlankSegment> {
+    await this.#pending;
+    if (this.#spare === null || this.#spare.sizeBytes < sizeBytes) {
+      await this.#make(sequence, sizeBytes);
+    }
+    const taken = this.#spare;
+    this.#spare = null;
+    this.#attempted = false;
+    if (taken === null) throw new DiskFullError("the log's next segment");
+    return taken;
+  }
+
+  /** Reuses a blank segment found at startup. */
+  async adopt(sequence: number): Promise<void> {
+    const file = await this.#files.open(logSegmentName(sequence));
+    this.#spare = { sequence, file, sizeBytes: await file.size() };
+    await file.syncData();
+    await this.#files.syncDirectory();
+  }
+
+  /** Waits for background work and closes the spare file. */
+  async close(): Promise<void> {
+    await this.#pending;
+    this.#spare?.file.close();
+    this.#spare = null;
+  }
+
+  async #make(sequence: number, sizeBytes: number): Promise<void> {
+    const found = this.#spare;
+    const blank = found ??
+      {
+        sequence,
+        file: await this.#files.create(logSegmentName(sequence)),
+        sizeBytes: 0,
+      };
+    this.#spare = null;
     try {
-      spare = await fill(files, blank, sizeBytes, found === null);
+      this.#spare = await fill(this.#files, blank, sizeBytes, found === null);
     } catch (error) {
-      await discard(files, blank);
+      await discard(this.#files, blank);
       throw error;
     }
   }
 
-  async function makeAhead(sequence: number): Promise<void> {
+  async #makeAhead(sequence: number): Promise<void> {
     try {
-      await make(sequence, options.segmentBytes);
+      await this.#make(sequence, this.#segmentBytes);
     } catch (error) {
       // take() retries and reports the error.
-      options.warn(`The log's next segment is not ready: ${messageOf(error)}`);
+      this.#warn(`The log's next segment is not ready: ${messageOf(error)}`);
     } finally {
-      pending = null;
+      this.#pending = null;
     }
   }
-
-  return {
-    prepare: (sequence) => {
-      if (spare !== null || attempted) return;
-      attempted = true;
-      pending = makeAhead(sequence);
-    },
-    take: async (sequence, sizeBytes) => {
-      await pending;
-      if (spare === null || spare.sizeBytes < sizeBytes) {
-        await make(sequence, sizeBytes);
-      }
-      const taken = spare;
-      spare = null;
-      attempted = false;
-      if (taken === null) throw new DiskFullError("the log's next segment");
-      return taken;
-    },
-    adopt: async (sequence) => {
-      const file = await files.open(logSegmentName(sequence));
-      spare = { sequence, file, sizeBytes: await file.size() };
-      await file.syncData();
-      await files.syncDirectory();
-    },
-    close: async () => {
-      await pending;
-      spare?.file.close();
-      spare = null;
-    },
-  };
 }

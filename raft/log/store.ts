@@ -22,10 +22,9 @@ import {
   appendBatch,
   closeLog,
   compactSegments,
-  createSegmentAllocator,
   type LogWriter,
   resetLog,
-  type SegmentAllocator,
+  SegmentAllocator,
   writeSyncMarkers,
 } from "./log_writer.ts";
 import {
@@ -118,7 +117,7 @@ export function createFileLogStore(
     warn: options.warn ?? (() => {}),
   };
   let open: OpenStore | null = null;
-  const work = createSnapshotWork();
+  const work = new SnapshotWork();
   const opened = (): OpenStore => present(open, "open store");
   return {
     open: async (identity) => {
@@ -140,12 +139,11 @@ export function createFileLogStore(
     },
     beginSnapshot: async (meta) => {
       const begun = createSnapshotWriter(opened().snapshots, meta)
-        .then((writer) => trackWriter(work, writer));
-      return await trackSnapshotWork(work, begun);
+        .then((writer) => work.trackWriter(writer));
+      return await work.track(begun);
     },
     readSnapshot: async (index, offset, maxBytes) =>
-      await trackSnapshotWork(
-        work,
+      await work.track(
         readStoredSnapshot(opened().snapshots, index, offset, maxBytes),
       ),
     close: async () => {
@@ -153,7 +151,7 @@ export function createFileLogStore(
       const { log, lock } = open;
       open = null;
       try {
-        await endSnapshotWork(work);
+        await work.end();
         await closeLog(log);
       } finally {
         lock.release();
@@ -433,7 +431,11 @@ async function openLocked(
   lock: FileLock,
 ): Promise<{ store: OpenStore; stored: StoredLog }> {
   const found = await scanStore(settings, identity);
-  const allocator = createSegmentAllocator(settings.files, settings);
+  const allocator = new SegmentAllocator(
+    settings.files,
+    settings.segmentBytes,
+    settings.warn,
+  );
   try {
     await removeLeftovers(settings, found, allocator);
     const log = found.log === null
@@ -482,54 +484,37 @@ async function openStore(
  * The snapshot reads and writes in progress. The store must hold its lock until all have ended: otherwise a snapshot
  * could be renamed into place under the directory's next owner.
  */
-interface SnapshotWork {
-  readonly running: Set<Promise<unknown>>;
-  readonly writers: Set<SnapshotWriter>;
-}
+class SnapshotWork {
+  readonly #running = new Set<Promise<unknown>>();
+  /** The writers that are neither committed nor aborted. */
+  readonly #writers = new Set<SnapshotWriter>();
 
-/** Creates an empty tracker. */
-function createSnapshotWork(): SnapshotWork {
-  return { running: new Set(), writers: new Set() };
-}
-
-/** Tracks a promise until it settles. */
-async function trackSnapshotWork<T>(
-  { running }: SnapshotWork,
-  promise: Promise<T>,
-): Promise<T> {
-  running.add(promise);
-  try {
-    return await promise;
-  } finally {
-    running.delete(promise);
-  }
-}
-
-/** Tracks a writer until it is committed or aborted. */
-function trackWriter(
-  work: SnapshotWork,
-  writer: SnapshotWriter,
-): SnapshotWriter {
-  work.writers.add(writer);
-  const end = async <T>(promise: Promise<T>): Promise<T> => {
+  async track<T>(promise: Promise<T>): Promise<T> {
+    this.#running.add(promise);
     try {
-      return await trackSnapshotWork(work, promise);
+      return await promise;
     } finally {
-      work.writers.delete(writer);
+      this.#running.delete(promise);
     }
-  };
-  return {
-    write: (data) => trackSnapshotWork(work, writer.write(data)),
-    commit: () => end(writer.commit()),
-    abort: () => end(writer.abort()),
-  };
-}
+  }
 
-/** Waits for running I/O, then aborts the unfinished writers. */
-async function endSnapshotWork(work: SnapshotWork): Promise<void> {
-  while (work.running.size > 0) await Promise.allSettled(work.running);
-  const left = [...work.writers];
-  work.writers.clear();
-  // If a file cannot be deleted now, the next start deletes it.
-  await Promise.allSettled(left.map((writer) => writer.abort()));
+  trackWriter(writer: SnapshotWriter): SnapshotWriter {
+    this.#writers.add(writer);
+    const end = <T>(promise: Promise<T>): Promise<T> =>
+      this.track(promise).finally(() => this.#writers.delete(writer));
+    return {
+      write: (data) => this.track(writer.write(data)),
+      commit: () => end(writer.commit()),
+      abort: () => end(writer.abort()),
+    };
+  }
+
+  /** Waits for what is running, and aborts the writers that are left. */
+  async end(): Promise<void> {
+    while (this.#running.size > 0) await Promise.allSettled(this.#running);
+    const left = [...this.#writers];
+    this.#writers.clear();
+    // If a file cannot be deleted now, the next start deletes it.
+    await Promise.allSettled(left.map((writer) => writer.abort()));
+  }
 }

@@ -28,9 +28,18 @@ type Breaking = (
   isBroken: () => boolean,
 ) => RaftStateMachine;
 
+function methodsOf(machine: RaftStateMachine): RaftStateMachine {
+  return {
+    applyOperation: machine.applyOperation.bind(machine),
+    createSnapshot: machine.createSnapshot.bind(machine),
+    restoreFromSnapshot: machine.restoreFromSnapshot.bind(machine),
+    getLastAppliedIndex: machine.getLastAppliedIndex.bind(machine),
+  };
+}
+
 /** Throws when it applies anything. */
 const throwsInApply: Breaking = (machine, isBroken) => ({
-  ...machine,
+  ...methodsOf(machine),
   applyOperation: (operation, index) => {
     if (isBroken()) throw new RangeError("no such branch");
     return machine.applyOperation(operation, index);
@@ -114,7 +123,7 @@ Deno.test("a follower whose machine throws stops alone, and catches up once it i
 
 Deno.test("a machine that forgets to count what it applied stops its node", async () => {
   const forgets: Breaking = (machine, isBroken) => ({
-    ...machine,
+    ...methodsOf(machine),
     getLastAppliedIndex: () => isBroken() ? 0 : machine.getLastAppliedIndex(),
   });
   await withFault(1, forgets, async (group, fault) => {
@@ -128,7 +137,7 @@ Deno.test("a machine that forgets to count what it applied stops its node", asyn
 
 Deno.test("a machine that throws in its snapshot stops its node, and nothing is lost", async () => {
   const throwsInSnapshot: Breaking = (machine, isBroken) => ({
-    ...machine,
+    ...methodsOf(machine),
     createSnapshot: (index) => {
       if (isBroken()) throw new RangeError("no such branch");
       return machine.createSnapshot(index);

@@ -1,8 +1,12 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
+import { seededRandom } from "../../base/mod.ts";
 import { createCounterMachine } from "../../docs/examples/counter_machine.ts";
+import { DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
 import { RaftError } from "../errors.ts";
 import type { RaftStateMachine } from "../ports.ts";
-import { beginMachineSnapshot, callStateMachine } from "./ports.ts";
+import { callStateMachine } from "./applier.ts";
+import { Driver } from "./driver.ts";
+import type { DiskSnapshotWriter, DriverDisk, DriverPorts } from "./types.ts";
 
 /** A machine whose snapshots are a generator, which copies nothing before it is asked to. */
 function lazyMachine(state: number[]): RaftStateMachine {
@@ -15,20 +19,59 @@ function lazyMachine(state: number[]): RaftStateMachine {
   };
 }
 
-Deno.test("beginMachineSnapshot() takes the state of its own moment from a generator", () => {
+/** Starts a snapshot. The returned function lets the disk go on, and returns the last byte of each frame. */
+function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
+  const written: unknown[] = [];
+  let open = (): void => {};
+  const writer: DiskSnapshotWriter = {
+    write(data, done): void {
+      written.push(data.at(-1));
+      done(null);
+    },
+    commit: () => written.push("committed"),
+    abort: () => {},
+  };
+  const disk: Pick<DriverDisk, "beginSnapshot"> = {
+    beginSnapshot: (_meta, done) => open = () => done(writer),
+  };
+  const ports = {
+    disk,
+    machine,
+    observer: {},
+    random: seededRandom(1),
+    nowMs: () => 0,
+  } as DriverPorts;
+  const driver = new Driver(
+    {
+      identity: { clusterId: "test", nodeId: 1, incarnation: 1 },
+      hardState: { term: 1, votedFor: 0, commit: 1 },
+      snapshot: null,
+      baseIndex: 0,
+      baseTerm: 0,
+      entries: [{ index: 1, term: 1, kind: "command", data: new Uint8Array() }],
+    },
+    DEFAULT_CORE_OPTIONS,
+    { distanceEntries: 0, minLogBytes: 0, readBytes: 1024 },
+    ports,
+  );
+  driver.applier.applied = 1;
+  driver.snapshots.take();
+  return () => {
+    open();
+    return written;
+  };
+}
+
+Deno.test("Snapshots.take() captures the state at once, also from a generator", () => {
   const state = [1, 2];
-  const pieces = beginMachineSnapshot(lazyMachine(state), 7);
+  const finish = beginSnapshot(lazyMachine(state));
   state[0] = 9;
   state.push(9);
-
-  assertEquals(pieces.next().value, new Uint8Array([1]));
-  assertEquals(pieces.next().value, new Uint8Array([2]));
-  assertEquals(pieces.next().done, true);
+  assertEquals(finish(), [1, 2, "committed"]);
 });
 
-Deno.test("beginMachineSnapshot() takes an empty snapshot", () => {
-  const pieces = beginMachineSnapshot(lazyMachine([]), 7);
-  assertEquals(pieces.next().done, true);
+Deno.test("Snapshots.take() writes an empty snapshot", () => {
+  assertEquals(beginSnapshot(lazyMachine([]))(), ["committed"]);
 });
 
 Deno.test("callStateMachine() says that the machine failed, and where", () => {

@@ -3,7 +3,6 @@
  *
  * @module
  */
-export * from "./ports.ts";
 export * from "./server.ts";
 export * from "./sessions.ts";
 export * from "./types.ts";

@@ -5,18 +5,11 @@ import {
   DEFAULT_CORE_OPTIONS,
   type Term,
 } from "../core/mod.ts";
-import {
-  createPendingOperations,
-  onTransferOutcome,
-  type PendingOperations,
-  settleOperations,
-} from "./operations.ts";
+import { Operations } from "./requests.ts";
 
-function ask(book: PendingOperations, ends: string[], name: string): void {
-  book.transfers.push({
+function ask(operations: Operations, ends: string[], name: string): void {
+  operations.addTransfer({
     deadlineMs: 1000,
-    fromTerm: 1,
-    started: false,
     done: (error) => ends.push(`${name} ${error?.code ?? "done"}`),
   });
 }
@@ -36,43 +29,44 @@ function coreInTerm(term: Term): Core {
   });
 }
 
-Deno.test("onTransferOutcome() refuses the transfer that was asked for, not an earlier one", () => {
-  const book = createPendingOperations();
+Deno.test("Operations.onTransfer() refuses the transfer that was asked for, not an earlier one", () => {
+  const operations = new Operations(coreInTerm(1));
   const ends: string[] = [];
-  ask(book, ends, "first");
-  onTransferOutcome(book, "started");
-  ask(book, ends, "second");
+  ask(operations, ends, "first");
+  operations.onTransfer("started");
+  ask(operations, ends, "second");
 
-  onTransferOutcome(book, "no_target");
+  operations.onTransfer("no_target");
   assertEquals(ends, ["second membership"]);
 
-  onTransferOutcome(book, "failed");
+  operations.onTransfer("failed");
   assertEquals(ends, ["second membership", "first busy"]);
 });
 
-Deno.test("settleOperations() takes a leader that was elected again for no success", () => {
-  const core = coreInTerm(2);
-  const book = createPendingOperations();
+Deno.test("Operations.settle() does not count a re-election as a transfer", () => {
+  const core = coreInTerm(1);
+  const operations = new Operations(core);
   const ends: string[] = [];
-  ask(book, ends, "first");
-  ask(book, ends, "second");
+  ask(operations, ends, "first");
+  ask(operations, ends, "second");
 
+  core.term = 2;
   core.leaderId = 1;
-  settleOperations(book, core, 10);
+  operations.settle(10);
   assertEquals(ends, []);
 
   core.leaderId = 2;
-  settleOperations(book, core, 10);
+  operations.settle(10);
   assertEquals(ends, ["first done", "second done"]);
 });
 
-Deno.test("settleOperations() ends every transfer that takes too long", () => {
+Deno.test("Operations.settle() ends every transfer that takes too long", () => {
   const core = coreInTerm(1);
-  const book = createPendingOperations();
+  const operations = new Operations(core);
   const ends: string[] = [];
-  ask(book, ends, "first");
-  ask(book, ends, "second");
+  ask(operations, ends, "first");
+  ask(operations, ends, "second");
 
-  settleOperations(book, core, 1000);
+  operations.settle(1000);
   assertEquals(ends, ["first busy", "second busy"]);
 });

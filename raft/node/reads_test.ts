@@ -1,76 +1,70 @@
 import { assertEquals } from "@std/assert";
-import {
-  addRead,
-  answerReads,
-  createReads,
-  onReadOutcome,
-  type Reads,
-  sweepReads,
-  takeReadRequest,
-} from "./reads.ts";
+import { Reads } from "./requests.ts";
+import type { DriverPorts } from "./types.ts";
 
 const RESEND_AFTER_MS = 1000;
+const PORTS = { nowMs: () => 0, wake: () => {} } as DriverPorts;
 
 function add(reads: Reads, ends: string[], deadlineMs: number): void {
-  addRead(reads, 0, deadlineMs, (error) => ends.push(error?.code ?? "read"));
+  reads.add(deadlineMs, (error) => ends.push(error?.code ?? "read"));
 }
 
-Deno.test("sweepReads() ends a read at its deadline, also when its request is under way", () => {
-  const reads = createReads(1);
+Deno.test("Reads.sweep() ends a read at its deadline, also when its request is under way", () => {
+  const reads = new Reads(PORTS, 1);
   const ends: string[] = [];
   add(reads, ends, 100);
-  takeReadRequest(reads, 0, true);
+  reads.takeRequest(0);
 
-  sweepReads(reads, 99, RESEND_AFTER_MS);
+  reads.sweep(99, RESEND_AFTER_MS);
   assertEquals(ends, []);
-  sweepReads(reads, 130, RESEND_AFTER_MS);
+  reads.sweep(130, RESEND_AFTER_MS);
   assertEquals(ends, ["no_quorum"]);
-  assertEquals(reads.waiting, 0);
+  assertEquals(reads.size, 0);
 });
 
-Deno.test("sweepReads() ends a confirmed read that the machine does not catch up with", () => {
-  const reads = createReads(1);
+Deno.test("Reads.sweep() ends a confirmed read that the machine does not catch up with", () => {
+  const reads = new Reads(PORTS, 1);
   const ends: string[] = [];
   add(reads, ends, 100);
   add(reads, ends, 500);
-  takeReadRequest(reads, 0, true);
-  onReadOutcome(reads, { kind: "ready", requestId: 1, index: 7 });
+  reads.takeRequest(0);
+  reads.onOutcome({ kind: "ready", requestId: 1, index: 7 });
 
-  sweepReads(reads, 130, RESEND_AFTER_MS);
+  reads.sweep(130, RESEND_AFTER_MS);
   assertEquals(ends, ["busy"]);
-  answerReads(reads, 7);
+  reads.answer(7);
   assertEquals(ends, ["busy", "read"]);
 });
 
-Deno.test("sweepReads() asks again when the answer seems lost", () => {
-  const reads = createReads(1);
+Deno.test("Reads.sweep() asks again when the answer seems lost", () => {
+  const reads = new Reads(PORTS, 1);
   const ends: string[] = [];
   add(reads, ends, 5000);
-  takeReadRequest(reads, 0, true);
+  reads.takeRequest(0);
 
-  sweepReads(reads, 1000, RESEND_AFTER_MS);
-  const again = takeReadRequest(reads, 1000, true);
-  onReadOutcome(reads, { kind: "ready", requestId: again ?? 0, index: 7 });
-  answerReads(reads, 7);
+  reads.sweep(1000, RESEND_AFTER_MS);
+  const again = reads.takeRequest(1000);
+  reads.onOutcome({ kind: "ready", requestId: again ?? 0, index: 7 });
+  reads.answer(7);
   assertEquals(ends, ["read"]);
 });
 
-Deno.test("onReadOutcome() answers what was asked before as well, and nothing that was asked later", () => {
-  const reads = createReads(1);
+Deno.test("Reads.onOutcome() answers what was asked before as well, and nothing that was asked later", () => {
+  const reads = new Reads(PORTS, 1);
   const ends: string[] = [];
   for (const name of ["lost", "answered", "later"]) {
-    addRead(reads, 0, 5000, () => ends.push(name));
-    takeReadRequest(reads, 0, true);
+    reads.add(5000, () => ends.push(name));
+    reads.takeRequest(0);
   }
-  onReadOutcome(reads, { kind: "ready", requestId: 2, index: 7 });
-  answerReads(reads, 6);
+  reads.onOutcome({ kind: "ready", requestId: 2, index: 7 });
+  reads.answer(6);
   assertEquals(ends, []);
-  answerReads(reads, 7);
+  reads.answer(7);
   assertEquals(ends, ["lost", "answered"]);
-  onReadOutcome(reads, { kind: "ready", requestId: 1, index: 8 });
-  answerReads(reads, 8);
+  reads.onOutcome({ kind: "ready", requestId: 1, index: 8 });
+  reads.answer(8);
   assertEquals(ends.length, 2);
-  onReadOutcome(reads, { kind: "ready", requestId: 3, index: 8 });
-  answerReads(reads, 8);
+  reads.onOutcome({ kind: "ready", requestId: 3, index: 8 });
+  reads.answer(8);
   assertEquals(ends, ["lost", "answered", "later"]);
 });

@@ -1,58 +1,101 @@
-import { invariant, randomIdentity, systemRandom } from "../../base/mod.ts";
+import {
+  type Clock,
+  invariant,
+  messageOf,
+  MIN_HEARTBEATS,
+  pause,
+  type Random,
+  randomIdentity,
+  systemClock,
+  systemRandom,
+  type Timer,
+} from "../../base/mod.ts";
 import {
   type Configuration,
   type ConfigurationChange,
+  configurationOf,
+  type Core,
+  type CoreInput,
+  type CoreOptions,
   decodeConfiguration,
+  DEFAULT_CORE_OPTIONS,
+  describeConfiguration,
   encodeConfiguration,
   type Entry,
   type Index,
+  isRecentlyActive,
+  lastIndex,
+  latestConfiguration,
+  type Member,
+  memberOf,
   type NodeId,
+  type Term,
 } from "../core/mod.ts";
-import { RaftError } from "../errors.ts";
+import { DiskFullError, RaftError, type RaftErrorCode } from "../errors.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import {
+  type LogIdentity,
   RAFT_OPERATION_KINDS,
   type RaftLogStore,
   type RaftOperation,
+  type RaftTransport,
+  type SnapshotWriter,
   type StoredLog,
 } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
-import { type Driver, enqueueInput, snapshotNow } from "./driver.ts";
-import {
-  bootstrapRaftNode,
-  createRaftNodeState,
-  initializeRaftNode,
-  observedDriver,
-  type RaftNodeState,
-  runningDriver,
-  startRaftNode,
-  stopRaftNode,
-  validateNewMember,
-  withLeaderHint,
-} from "./lifecycle.ts";
-import { hasRoomForOperation, type OperationDone } from "./operations.ts";
-import { addProposal, type ProposalOutcome } from "./proposals.ts";
-import { addRead } from "./reads.ts";
+import { Driver } from "./driver.ts";
+import type { Operations, RequestDone, Waiter } from "./requests.ts";
 import { COMMAND_HEADER_BYTES } from "./sessions.ts";
-import {
-  type AppliedOperation,
-  type CallOptions,
-  type ChangeOptions,
-  coreOptionsOf,
-  leadershipOf,
-  type ProposeOptions,
-  type RaftServer,
-  type RaftServerOptions,
-  raftStatusOf,
-  type RaftTuning,
-  type ReadOptions,
-  type StopOptions,
+import type {
+  AppliedOperation,
+  CallOptions,
+  ChangeOptions,
+  DiskCallback,
+  DiskSnapshotWriter,
+  DriverDisk,
+  Leadership,
+  MemberStatus,
+  NewMember,
+  ProposeOptions,
+  RaftClusterConfig,
+  RaftServer,
+  RaftServerOptions,
+  RaftStatus,
+  RaftTuning,
+  ReadOptions,
+  StopOptions,
 } from "./types.ts";
 
-/** The default timeout of a call. */
 const DEFAULT_CALL_TIMEOUT_MS = 5000;
-/** The chunk size for copying a snapshot. */
-const COPY_BYTES = 1 << 20;
+const MAX_ID = 1000;
+/** The trailing entries kept for lagging followers, as a multiple of the snapshot distance. */
+const TRAILING_RATIO = 1;
+/** The most trailing entries kept while a member receives a snapshot, as a multiple of the snapshot distance. */
+const MAX_TRAILING_RATIO = 10;
+/** Two entries of this size and all other uncommitted entries must fit into one write of any store. */
+const MAX_ENTRY_SIZE_BYTES = 32 << 20;
+const DEFAULT_SNAPSHOT_DISTANCE = 10_000;
+
+/** The size of one read while a snapshot is restored or copied. */
+const SNAPSHOT_READ_BYTES = 1 << 20;
+
+/** The file store frees space in segments of this size, so compacting a smaller log gains nothing. */
+const SNAPSHOT_MIN_LOG_BYTES = 16 << 20;
+
+/**
+ * This many turns per `WINDOW_MS` run immediately, so that a single caller has no delay. Under load a turn waits
+ * until all pending I/O is read; its inputs then share one write and one message per member.
+ */
+const QUIET_TURNS = 6;
+const WINDOW_MS = 1;
+/** The delay before a write is retried on a full disk. */
+const DISK_FULL_RETRY_MS = 200;
+
+/**
+ * The pause between two pieces of a snapshot. All members take snapshots at about the same time, and encoding a piece
+ * takes most of a millisecond of CPU. Without a pause, puts would wait for all pieces.
+ */
+const SNAPSHOT_PIECE_PAUSE_MS = 3;
 
 /**
  * Creates a Raft node.
@@ -64,8 +107,7 @@ const COPY_BYTES = 1 << 20;
  * @example A cluster of one
  * ```ts
  * import { createCounterMachine, encodeCounterOperation } from "../../docs/examples/counter_machine.ts";
- * import { createMemoryLogStore, createMemoryNetwork } from "../log/mod.ts";
- * import { createRaftServer } from "./server.ts";
+ * import { createMemoryLogStore, createMemoryNetwork, createRaftServer } from "../mod.ts";
  *
  * const stateMachine = createCounterMachine();
  * const server = createRaftServer({
@@ -86,247 +128,690 @@ const COPY_BYTES = 1 << 20;
  * ```
  */
 export function createRaftServer(options: RaftServerOptions): RaftServer {
-  const node = createRaftNodeState(options);
-  return {
-    initialize: () => initializeRaftNode(node),
-    bootstrap: (members) => bootstrapRaftNode(node, members),
-    start: () => startRaftNode(node),
-    stop: (stopOptions = {}) => stop(node, stopOptions),
-    stopped: node.ended.promise,
-    proposeOperation: async (operation, proposeOptions = {}) =>
-      await proposeRaftOperation(node, operation, proposeOptions),
-    read: async (query, readOptions = {}) =>
-      await readStateMachine(node, query, readOptions),
-    ...membershipOf(node),
-    transferLeadership: async (target = 0, callOptions = {}) =>
-      await requestLeadershipTransfer(node, target, callOptions),
-    forceElection: () =>
-      enqueueInput(runningDriver(node), { kind: "campaign" }),
-    takeSnapshot: () => snapshotNow(runningDriver(node)),
-    tune: (tuning) => tuneRaftNode(node, tuning),
-    readLog: (from, limit) => readLog(node, from, limit),
-    status: () => raftStatusOf(observedDriver(node)),
-    term: () => observedDriver(node).core.term,
-    leadership: () => leadershipOf(observedDriver(node)),
-    onChange(listener): () => void {
-      node.listeners.add(listener);
-      return () => void node.listeners.delete(listener);
-    },
-  };
+  return new Server(options);
 }
 
-type Membership = Pick<
-  RaftServer,
-  | "addMember"
-  | "removeMember"
-  | "promoteMember"
-  | "moveMember"
-  | "rekeyMember"
->;
-
-function membershipOf(node: RaftNodeState): Membership {
-  return {
-    async addMember(
-      { id, incarnation, address, key, role },
-      options,
-    ): Promise<void> {
-      const problem = validateNewMember({ id, incarnation });
-      if (problem) throw new RaftError("membership", problem);
-      const promoteTo = role === "learner" ? null : role ?? "voter";
-      const value = { kind: "add", id, incarnation, address } as const;
-      const known = key === undefined ? {} : { key };
-      await changeMembership(node, { ...value, ...known, promoteTo }, options);
-    },
-    removeMember: async (id, options) =>
-      await changeMembership(node, { kind: "remove", id }, options),
-    promoteMember: async (id, role = "voter", options = {}) =>
-      await changeMembership(node, { kind: "promote", id, role }, options),
-    moveMember: async (id, address, options) =>
-      await changeMembership(node, { kind: "move", id, address }, options),
-    rekeyMember: async (id, key, options) =>
-      await changeMembership(node, { kind: "rekey", id, key }, options),
-  };
-}
-
-async function stop(
-  node: RaftNodeState,
-  options: StopOptions,
-): Promise<void> {
-  const { handOver = true, timeoutMs = node.coreOptions.electionTimeoutMs } =
-    options;
-  const { phase } = node;
-  const leads = handOver && phase.kind === "running" &&
-    phase.driver.core.role === "leader";
-  // Stop even if the transfer fails.
-  if (leads) {
-    await requestLeadershipTransfer(node, 0, { timeoutMs }).catch(() => {});
+type Phase =
+  | { readonly kind: "new" }
+  | {
+    readonly kind: "open";
+    readonly stored: StoredLog;
+    readonly isFounder: boolean;
   }
-  await stopRaftNode(node, null);
-}
-
-/** Proposes an operation and waits until it is applied. */
-function proposeRaftOperation(
-  node: RaftNodeState,
-  operation: RaftOperation,
-  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }:
-    ProposeOptions,
-): Promise<AppliedOperation> {
-  const driver = runningDriver(node);
-  const { proposals, ports, core } = driver;
-  checkOperation(node, operation);
-  if (!forward && core.role !== "leader") {
-    const message =
-      "This node is not the leader; send the operation to the leader";
-    const error = new RaftError("not_leader", message);
-    return Promise.reject(withLeaderHint(driver, error));
+  | {
+    readonly kind: "running";
+    readonly driver: Driver;
+    readonly loop: Loop;
+    readonly transport: RaftTransport;
   }
-  return new Promise((resolve, reject) => {
-    const done = (outcome: ProposalOutcome): void => {
-      if (outcome.kind === "failed") reject(outcome.error);
-      else resolve({ index: outcome.index, result: outcome.result });
+  | {
+    readonly kind: "stopped";
+    readonly reason: RaftError;
+    readonly driver: Driver | null;
+  };
+
+/** A driver connected to a store, a transport and a clock, with promises in place of its callbacks. */
+class Server implements RaftServer {
+  readonly #options: RaftServerOptions;
+  readonly #clock: Clock;
+  readonly #random: Random;
+  readonly #listeners = new Set<() => void>();
+  /** Aborts disk retries and pauses when the node stops. */
+  readonly #stopping = new AbortController();
+  readonly #ended = Promise.withResolvers<RaftError | null>();
+  readonly stopped = this.#ended.promise;
+  /** Newer than `core.options`, because the core applies a change only in its next turn. */
+  #coreOptions: CoreOptions;
+  #phase: Phase = { kind: "new" };
+
+  constructor(options: RaftServerOptions) {
+    checkId(options.id, "bad_call");
+    this.#options = options;
+    this.#coreOptions = coreOptionsOf(options.cluster);
+    this.#clock = options.clock ?? systemClock();
+    this.#random = options.random ?? systemRandom();
+  }
+
+  async initialize(): Promise<{ identity: LogIdentity; isEmpty: boolean }> {
+    check(this.#phase.kind === "new", "The node was initialized before");
+    const stored = await openStore(this.#options, this.#random);
+    this.#phase = { kind: "open", stored, isFounder: false };
+    return { identity: stored.identity, isEmpty: isEmpty(stored) };
+  }
+
+  async bootstrap(members: readonly NewMember[]): Promise<void> {
+    const phase = this.#phase;
+    check(
+      phase.kind === "open",
+      "Call bootstrap after initialize and before start",
+    );
+    check(
+      isEmpty(phase.stored),
+      "The node's store holds a cluster already; start the node, or give it an empty directory",
+    );
+    const batch = {
+      hardState: { term: 1, votedFor: 0, commit: 1 },
+      entries: [foundingEntry(members, this.#options.id)],
     };
-    addProposal(proposals, ports, operation, timeoutMs, done, isWanted);
-    ports.wake();
-  });
-}
-
-/** Validates locally, because the transport may be unable to carry an oversized operation to the leader. */
-function checkOperation(
-  { coreOptions }: RaftNodeState,
-  { kind, data }: RaftOperation,
-): void {
-  if (!RAFT_OPERATION_KINDS.includes(kind)) {
-    const kinds = RAFT_OPERATION_KINDS.join(", ");
-    const message =
-      `Operation kind "${kind}" is unknown; choose one of ${kinds}`;
-    throw new RaftError("bad_call", message);
+    await this.#options.store.append(batch);
+    if (this.#phase !== phase) return;
+    this.#phase = {
+      kind: "open",
+      stored: { ...phase.stored, ...batch },
+      isFounder: true,
+    };
   }
-  const maxBytes = coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES;
-  if (data.length <= maxBytes) return;
-  const message = `An operation of ${data.length} bytes exceeds the limit of ` +
-    `${maxBytes}; split it, or raise the quota`;
-  throw new RaftError("too_large", message);
-}
 
-/** Runs a query on the state machine; linearizable by default. */
-function readStateMachine<T>(
-  node: RaftNodeState,
-  query: () => T,
-  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency = "linearizable" }:
-    ReadOptions,
-): Promise<T> {
-  const { reads, ports } = runningDriver(node);
-  return new Promise((resolve, reject) => {
-    const answer = (error: RaftError | null): void => {
-      if (error) return reject(error);
-      try {
-        resolve(query());
-      } catch (thrown) {
-        reject(thrown);
+  async start(): Promise<void> {
+    if (this.#phase.kind === "new") await this.initialize();
+    const phase = this.#phase;
+    check(phase.kind === "open", "The node was started before");
+    const { stateMachine: machine, cluster, observer = {}, transport: given } =
+      this.#options;
+    const applied = machine.getLastAppliedIndex();
+    check(
+      applied === 0,
+      `The state machine has applied ${applied} entries before; start with a new state machine; the node rebuilds it from snapshot and log`,
+    );
+    const transport = typeof given === "function"
+      ? given(phase.stored.identity)
+      : given;
+    const policy = {
+      distanceEntries: cluster.snapshotDistance ?? DEFAULT_SNAPSHOT_DISTANCE,
+      minLogBytes: SNAPSHOT_MIN_LOG_BYTES,
+      readBytes: SNAPSHOT_READ_BYTES,
+    };
+    const driver: Driver = new Driver(phase.stored, this.#coreOptions, policy, {
+      disk: this.#disk((run) => driver.guard(run)),
+      machine,
+      random: this.#random,
+      observer,
+      nowMs: () => this.#clock.nowMs(),
+      send: (message) => transport.send(message),
+      // Two turns of the event loop: the first hands the bytes to the connections, which write them before the second.
+      afterSending: (run) => setImmediate(() => setImmediate(run)),
+      probe: (peer) => transport.probe(peer),
+      setPeers: (peers, at) => transport.setPeers(peers, at),
+      wake: () => loop.wake(),
+      // If the shutdown itself fails, `stopped` rejects.
+      fail: () => this.#shutDown(driver.stopped).catch(this.#ended.reject),
+      changed: () => {
+        for (const listener of this.#listeners) listener();
+      },
+    });
+    const loop = new Loop(this.#clock, driver);
+    this.#phase = { kind: "running", driver, loop, transport };
+    await transport.start({
+      message: (message) => driver.enqueue({ kind: "message", message }),
+      gone: (peer) => driver.enqueue({ kind: "peer_gone", peer }),
+      present: (peer) => driver.enqueue({ kind: "peer_present", peer }),
+    });
+    if (phase.isFounder) driver.enqueue({ kind: "founded" });
+    loop.wake();
+  }
+
+  async stop(
+    { handOver = true, timeoutMs = this.#coreOptions.electionTimeoutMs }:
+      StopOptions = {},
+  ): Promise<void> {
+    if (
+      handOver && this.#phase.kind === "running" &&
+      this.#phase.driver.core.role === "leader"
+    ) {
+      // Stop even if the transfer fails.
+      await this.transferLeadership(0, { timeoutMs }).catch(() => {});
+    }
+    await this.#shutDown(null);
+  }
+
+  /** Only the first call's error is kept. */
+  async #shutDown(error: RaftError | null): Promise<void> {
+    const phase = this.#phase;
+    if (phase.kind === "stopped") return void await this.stopped;
+    const reason = error ??
+      new RaftError(
+        "stopped",
+        "The node was stopped; create a new server on its store, or ask another member",
+      );
+    const running = phase.kind === "running" ? phase : null;
+    this.#phase = { kind: "stopped", reason, driver: running?.driver ?? null };
+    this.#stopping.abort();
+    running?.loop.stop();
+    running?.driver.stop(reason);
+    try {
+      await running?.transport.stop();
+    } finally {
+      // Release the store's lock even if the transport fails to stop.
+      if (phase.kind !== "new") await this.#options.store.close();
+      this.#listeners.clear();
+      this.#ended.resolve(error);
+    }
+  }
+
+  proposeOperation(
+    operation: RaftOperation,
+    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }:
+      ProposeOptions = {},
+  ): Promise<AppliedOperation> {
+    return new Promise((resolve, reject) => {
+      const { proposals, core } = this.#running();
+      checkOperation(
+        operation,
+        this.#coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES,
+      );
+      if (!forward && core.role !== "leader") {
+        throw withLeaderHint(
+          core,
+          new RaftError(
+            "not_leader",
+            "This node is not the leader; send the operation to the leader",
+          ),
+        );
       }
-    };
-    if (consistency === "stale") return answer(null);
-    const nowMs = node.clock.nowMs();
-    addRead(reads, nowMs, nowMs + timeoutMs, answer);
-    ports.wake();
-  });
-}
-
-/** Changes the configuration, and waits until that is committed. */
-function changeMembership(
-  node: RaftNodeState,
-  value: ConfigurationChange,
-  options: ChangeOptions = {},
-): Promise<void> {
-  const { expectedIndex = null, force = false } = options;
-  return runOperation(node, options, (driver, deadlineMs, done) => {
-    const { operations } = driver;
-    const requestId = operations.nextRequestId++;
-    operations.changes.set(requestId, { deadlineMs, done, entry: null });
-    enqueueInput(driver, {
-      kind: "change",
-      requestId,
-      change: value,
-      expectedIndex,
-      force,
+      proposals.add(
+        operation,
+        timeoutMs,
+        (outcome) =>
+          outcome instanceof RaftError ? reject(outcome) : resolve(outcome),
+        isWanted,
+      );
     });
-  });
-}
-
-/** Transfers leadership, and waits until another member is the leader. */
-function requestLeadershipTransfer(
-  node: RaftNodeState,
-  target: NodeId,
-  options: CallOptions = {},
-): Promise<void> {
-  const { core } = runningDriver(node);
-  if (core.role === "leader" && target === core.id) return Promise.resolve();
-  const fromTerm = core.term;
-  return runOperation(node, options, (driver, deadlineMs, done) => {
-    const { transfers } = driver.operations;
-    transfers.push({ deadlineMs, fromTerm, done, started: false });
-    enqueueInput(driver, { kind: "transfer", target });
-  });
-}
-
-function runOperation(
-  node: RaftNodeState,
-  { timeoutMs = DEFAULT_CALL_TIMEOUT_MS }: CallOptions,
-  begin: (driver: Driver, deadlineMs: number, done: OperationDone) => void,
-): Promise<void> {
-  const driver = runningDriver(node);
-  if (!hasRoomForOperation(driver.operations)) {
-    const message =
-      "Too many changes of members or leadership are under way; try again";
-    return Promise.reject(new RaftError("busy", message));
   }
-  return new Promise((resolve, reject) => {
-    begin(driver, node.clock.nowMs() + timeoutMs, (error) => {
-      if (error) reject(withLeaderHint(driver, error));
-      else resolve();
+
+  read<T>(
+    query: () => T,
+    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency }: ReadOptions = {},
+  ): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const { reads } = this.#running();
+      // The query runs in the driver's turn, so that no restore can begin before it.
+      const answer: RequestDone = (error) =>
+        error ? reject(error) : resolve(Promise.try(query));
+      if (consistency === "stale") answer(null);
+      else reads.add(timeoutMs, answer);
     });
-  });
-}
-
-/** Committed entries that are still in memory. */
-function readLog(
-  node: RaftNodeState,
-  from: Index,
-  limit: number,
-): readonly Entry[] {
-  const { log, commit } = runningDriver(node).core;
-  const start = Math.max(from - log.baseIndex - 1, 0);
-  const end = Math.min(start + limit, commit - log.baseIndex);
-  return log.entries.slice(start, Math.max(start, end));
-}
-
-/** Changes the timeouts and limits of a running node. */
-function tuneRaftNode(node: RaftNodeState, tuning: RaftTuning): void {
-  const driver = runningDriver(node);
-  // Not `core.options`: the core applies an earlier change only in its next turn.
-  const now = node.coreOptions;
-  const {
-    heartbeatIntervalMs = now.heartbeatIntervalMs,
-    electionTimeoutMs = now.electionTimeoutMs,
-    snapshotDistance = driver.policy.distanceEntries,
-    maxAppendEntries = now.maxAppendEntries,
-  } = tuning;
-  if (!(Number.isSafeInteger(maxAppendEntries) && maxAppendEntries > 0)) {
-    const text = `maxAppendEntries ${maxAppendEntries} must be 1 or more`;
-    throw new RaftError("bad_call", text);
   }
-  const options = {
-    ...coreOptionsOf({
-      ...node.options.cluster,
+
+  async addMember(
+    { id, incarnation, address, key, role = "voter" }: NewMember,
+    options?: ChangeOptions,
+  ): Promise<void> {
+    checkMember({ id, incarnation }, "membership");
+    const promoteTo = role === "learner" ? null : role;
+    await this.#change({
+      kind: "add",
+      id,
+      incarnation,
+      address,
+      promoteTo,
+      ...key !== undefined && { key },
+    }, options);
+  }
+
+  removeMember(id: NodeId, options?: ChangeOptions): Promise<void> {
+    return this.#change({ kind: "remove", id }, options);
+  }
+
+  promoteMember(
+    id: NodeId,
+    role: "voter" | "witness" = "voter",
+    options?: ChangeOptions,
+  ): Promise<void> {
+    return this.#change({ kind: "promote", id, role }, options);
+  }
+
+  moveMember(
+    id: NodeId,
+    address: string,
+    options?: ChangeOptions,
+  ): Promise<void> {
+    return this.#change({ kind: "move", id, address }, options);
+  }
+
+  rekeyMember(id: NodeId, key: string, options?: ChangeOptions): Promise<void> {
+    return this.#change({ kind: "rekey", id, key }, options);
+  }
+
+  #change(
+    change: ConfigurationChange,
+    options: ChangeOptions = {},
+  ): Promise<void> {
+    const { expectedIndex = null, force = false } = options;
+    return this.#operate(
+      options,
+      (operations, waiter) => ({
+        kind: "change",
+        requestId: operations.addChange(waiter),
+        change,
+        expectedIndex,
+        force,
+      }),
+    );
+  }
+
+  async transferLeadership(
+    target: NodeId = 0,
+    options: CallOptions = {},
+  ): Promise<void> {
+    const { core } = this.#running();
+    if (core.role === "leader" && target === core.id) return;
+    await this.#operate(options, (operations, waiter) => {
+      operations.addTransfer(waiter);
+      return { kind: "transfer", target };
+    });
+  }
+
+  /** Waits for a change or a transfer. `add` registers it, and returns the input for the core. */
+  #operate(
+    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS }: CallOptions,
+    add: (operations: Operations, waiter: Waiter) => CoreInput,
+  ): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const driver = this.#running();
+      check(
+        !driver.operations.isFull,
+        "Too many changes of members or leadership are under way; try again",
+        "busy",
+      );
+      driver.enqueue(add(driver.operations, {
+        deadlineMs: this.#clock.nowMs() + timeoutMs,
+        done: (error) =>
+          error ? reject(withLeaderHint(driver.core, error)) : resolve(),
+      }));
+    });
+  }
+
+  forceElection(): void {
+    this.#running().enqueue({ kind: "campaign" });
+  }
+
+  takeSnapshot(): void {
+    const driver = this.#running();
+    driver.guard(() => driver.snapshots.take());
+  }
+
+  tune(tuning: RaftTuning): void {
+    const driver = this.#running();
+    const { policy } = driver.snapshots;
+    const now = this.#coreOptions;
+    const {
+      heartbeatIntervalMs = now.heartbeatIntervalMs,
+      electionTimeoutMs = now.electionTimeoutMs,
+      snapshotDistance = policy.distanceEntries,
+      maxAppendEntries = now.maxAppendEntries,
+    } = tuning;
+    check(
+      Number.isSafeInteger(maxAppendEntries) && maxAppendEntries > 0,
+      `maxAppendEntries ${maxAppendEntries} must be 1 or more`,
+    );
+    const cluster = {
+      ...this.#options.cluster,
       heartbeatIntervalMs,
       electionTimeoutMs,
       snapshotDistance,
-    }),
-    maxAppendEntries,
+    };
+    this.#coreOptions = { ...coreOptionsOf(cluster), maxAppendEntries };
+    policy.distanceEntries = snapshotDistance;
+    driver.enqueue({ kind: "retune", options: this.#coreOptions });
+  }
+
+  readLog(from: Index, limit: number): readonly Entry[] {
+    const { log, commit } = this.#running().core;
+    const start = Math.max(from - log.baseIndex - 1, 0);
+    const end = Math.min(start + limit, commit - log.baseIndex);
+    return log.entries.slice(start, Math.max(start, end));
+  }
+
+  status(): RaftStatus {
+    const { core, applier, proposals, reads, queuedWrites } = this.#observed();
+    const { id, incarnation, role, term, leaderId, log } = core;
+    const configuration = configurationOf(core);
+    const leader = leaderId === 0 ? "no leader" : `leader ${leaderId}`;
+    return {
+      id,
+      incarnation,
+      ...this.leadership(),
+      commitIndex: core.commit,
+      appliedIndex: applier.applied,
+      lastIndex: lastIndex(log),
+      durableIndex: log.stableIndex,
+      firstIndex: log.baseIndex + 1,
+      snapshotIndex: core.snapshot?.index ?? 0,
+      logSizeBytes: log.sizeBytes,
+      configuration,
+      members: configuration.members.map((member) =>
+        memberStatus(core, member)
+      ),
+      queuedWrites,
+      pendingProposals: proposals.size,
+      pendingReads: reads.size,
+      summary: `${role} in term ${term}, ${leader}, members ${
+        describeConfiguration(configuration)
+      }`,
+    };
+  }
+
+  term(): Term {
+    return this.#observed().core.term;
+  }
+
+  leadership(): Leadership {
+    const { role, term, leaderId, removedAt, configurations } =
+      this.#observed().core;
+    return {
+      role,
+      term,
+      leaderId,
+      removedAt,
+      configurationIndex: latestConfiguration(configurations).index,
+    };
+  }
+
+  /** Bound, because callers pass it on as a subscribe function. */
+  readonly onChange = (listener: () => void): () => void => {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
   };
-  driver.policy = { ...driver.policy, distanceEntries: snapshotDistance };
-  node.coreOptions = options;
-  enqueueInput(driver, { kind: "retune", options });
+
+  #running(): Driver {
+    const phase = this.#phase;
+    if (phase.kind === "stopped") throw phase.reason;
+    check(
+      phase.kind === "running",
+      "The node does not run yet; call start first",
+    );
+    return phase.driver;
+  }
+
+  /** A failing disk stops a node at any moment, so its last state stays readable. */
+  #observed(): Driver {
+    return this.#phase.kind === "stopped" && this.#phase.driver ||
+      this.#running();
+  }
+
+  /** Adapts the store's promises to the driver's callbacks, which run through `guard`. */
+  #disk(guard: Driver["guard"]): DriverDisk {
+    const { store } = this.#options;
+    const answer = <T>(
+      promise: Promise<T>,
+      done: (result: T | Error) => void,
+    ): void =>
+      void promise
+        .catch((error) =>
+          error instanceof Error ? error : new Error(messageOf(error))
+        )
+        .then((result) => guard(() => done(result)));
+    const finish = (promise: Promise<void>, done: DiskCallback): void =>
+      answer(promise, (result) => done(result ?? null));
+    const adapt = (writer: SnapshotWriter): DiskSnapshotWriter => ({
+      write: (data, done) =>
+        finish(
+          writer.write(data).then(() => this.#pause(SNAPSHOT_PIECE_PAUSE_MS)),
+          done,
+        ),
+      commit: (done) => answer(writer.commit(), done),
+      abort: () => finish(writer.abort(), () => {}),
+    });
+    return {
+      append: (batch, done) =>
+        finish(this.#retryWhileFull(() => store.append(batch)), done),
+      compact: (index, term, done) => finish(store.compact(index, term), done),
+      reset: (index, term, done) =>
+        finish(this.#retryWhileFull(() => store.reset(index, term)), done),
+      beginSnapshot: (meta, done) =>
+        answer(store.beginSnapshot(meta).then(adapt), done),
+      readSnapshot: (index, offset, maxBytes, done) =>
+        answer(store.readSnapshot(index, offset, maxBytes), done),
+    };
+  }
+
+  /** A full disk is not fatal: the store is unchanged, so the write is retried. A leader steps down meanwhile. */
+  async #retryWhileFull(write: () => Promise<void>): Promise<void> {
+    for (let wasFull = false;; wasFull = true) {
+      try {
+        await write();
+        if (wasFull) this.#options.onDiskFull?.(false);
+        return;
+      } catch (error) {
+        if (
+          !(error instanceof DiskFullError) || this.#phase.kind === "stopped"
+        ) throw error;
+      }
+      if (!wasFull) this.#options.onDiskFull?.(true);
+      await this.#pause(DISK_FULL_RETRY_MS);
+    }
+  }
+
+  #pause(ms: number): Promise<void> {
+    return pause(this.#clock, ms, this.#stopping.signal);
+  }
+}
+
+/** Runs a driver's turns on request and at its deadlines. */
+class Loop {
+  readonly #clock: Clock;
+  readonly #driver: Driver;
+  #isScheduled = false;
+  #immediate: ReturnType<typeof setImmediate> | undefined;
+  #timer: Timer | undefined;
+  #timerAtMs = Infinity;
+  #windowStartMs = -Infinity;
+  #turnsInWindow = 0;
+
+  constructor(clock: Clock, driver: Driver) {
+    this.#clock = clock;
+    this.#driver = driver;
+  }
+
+  wake(): void {
+    if (this.#isScheduled || this.#driver.stopped) return;
+    this.#isScheduled = true;
+    const nowMs = this.#clock.nowMs();
+    if (nowMs - this.#windowStartMs >= WINDOW_MS) {
+      this.#windowStartMs = nowMs;
+      this.#turnsInWindow = 0;
+    }
+    if (++this.#turnsInWindow <= QUIET_TURNS) return queueMicrotask(this.#turn);
+    // Not a timer: one of 0 ms takes a millisecond or two.
+    this.#immediate = setImmediate(this.#turn);
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    clearImmediate(this.#immediate);
+  }
+
+  readonly #turn = (): void => {
+    this.#isScheduled = false;
+    this.#driver.run();
+    this.#arm();
+  };
+
+  #arm(): void {
+    const atMs = this.#driver.wakeAtMs;
+    if (this.#driver.stopped || atMs >= this.#timerAtMs) return;
+    this.#timer?.cancel();
+    this.#timerAtMs = atMs;
+    // Rounded up: a timer that is early would find nothing due.
+    this.#timer = this.#clock.after(
+      Math.max(0, Math.ceil(atMs - this.#clock.nowMs())),
+      () => {
+        this.#timerAtMs = Infinity;
+        // The deadline may have moved since the timer was set; under load it usually has.
+        if (this.#driver.wakeAtMs > this.#clock.nowMs()) this.#arm();
+        else this.#turn();
+      },
+    );
+  }
+}
+
+function openStore(
+  { id, cluster, store }: Omit<RaftServerOptions, "transport">,
+  random: Random,
+): Promise<StoredLog> {
+  return store.open({
+    clusterId: cluster.clusterId,
+    nodeId: id,
+    incarnation: randomIdentity(random),
+  });
+}
+
+function isEmpty({ snapshot, entries, hardState }: StoredLog): boolean {
+  return snapshot === null && entries.length === 0 && hardState.term === 0;
+}
+
+/** Adds the leader's id and address, if known, to a `not_leader` error. */
+function withLeaderHint(core: Core, error: RaftError): RaftError {
+  if (error.code !== "not_leader" || core.leaderId === 0) return error;
+  const address = memberOf(configurationOf(core), core.leaderId)?.address ?? "";
+  return new RaftError(error.code, error.message, {
+    leader: { id: core.leaderId, address },
+    cause: error,
+  });
+}
+
+function memberStatus(
+  core: Core,
+  { id, incarnation, address, role }: Member,
+): MemberStatus {
+  const known = { id, incarnation, address, role, gone: core.gone.has(id) };
+  if (core.leader && id === core.id) {
+    return {
+      ...known,
+      matchIndex: core.log.stableIndex,
+      lastContactMs: 0,
+      active: true,
+    };
+  }
+  const progress = core.leader?.progress.get(id);
+  if (!progress) {
+    return { ...known, matchIndex: null, lastContactMs: null, active: null };
+  }
+  return {
+    ...known,
+    matchIndex: progress.match,
+    lastContactMs: core.nowMs - progress.lastContactMs,
+    active: isRecentlyActive(core, progress),
+  };
+}
+
+/** Rejects a caller's mistake. */
+function check(
+  condition: boolean,
+  message: string,
+  code: RaftErrorCode = "bad_call",
+): asserts condition {
+  if (!condition) throw new RaftError(code, message);
+}
+
+function checkId(id: NodeId, code: RaftErrorCode): void {
+  check(
+    Number.isInteger(id) && id >= 1 && id <= MAX_ID,
+    `Member id ${id} is not a whole number from 1 to ${MAX_ID}`,
+    code,
+  );
+}
+
+function checkMember(
+  { id, incarnation }: Pick<NewMember, "id" | "incarnation">,
+  code: RaftErrorCode,
+): void {
+  checkId(id, code);
+  check(
+    Number.isSafeInteger(incarnation) && incarnation > 0,
+    `Incarnation ${incarnation} of member ${id} is invalid; use the one that its initialize() returns`,
+    code,
+  );
+}
+
+/** Checked before forwarding, because the transport may be unable to carry an oversized operation to the leader. */
+function checkOperation({ kind, data }: RaftOperation, maxBytes: number): void {
+  if (!RAFT_OPERATION_KINDS.includes(kind)) {
+    throw new RaftError(
+      "bad_call",
+      `Operation kind "${kind}" is unknown; choose one of ${
+        RAFT_OPERATION_KINDS.join(", ")
+      }`,
+    );
+  }
+  if (data.length > maxBytes) {
+    throw new RaftError(
+      "too_large",
+      `An operation of ${data.length} bytes exceeds the limit of ${maxBytes}; split it, or raise the quota`,
+    );
+  }
+}
+
+/** All initial members write the same first entry, so it needs no election. */
+function foundingEntry(founders: readonly NewMember[], own: NodeId): Entry {
+  const ids = new Set<NodeId>();
+  const members = founders.map(
+    ({ id, incarnation, role = "voter", address, key }): Member => {
+      checkMember({ id, incarnation }, "bad_call");
+      check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
+      ids.add(id);
+      return {
+        id,
+        incarnation,
+        role,
+        promoteTo: null,
+        address,
+        ...key !== undefined && { key },
+      };
+    },
+  ).sort((a, b) => a.id - b.id);
+  check(ids.has(own), `Node ${own} is not among the founding members; add it`);
+  check(
+    members.some(({ role }) => role !== "learner"),
+    "No founding member votes; make one a voter",
+  );
+  return {
+    index: 1,
+    term: 1,
+    kind: "configuration",
+    data: encodeConfiguration({ members }),
+  };
+}
+
+/** Validates a cluster's settings. */
+function coreOptionsOf({
+  clusterId,
+  heartbeatIntervalMs = DEFAULT_CORE_OPTIONS.heartbeatIntervalMs,
+  electionTimeoutMs = DEFAULT_CORE_OPTIONS.electionTimeoutMs,
+  maxEntrySizeBytes = DEFAULT_CORE_OPTIONS.maxEntryBytes,
+  snapshotDistance = DEFAULT_SNAPSHOT_DISTANCE,
+}: RaftClusterConfig): CoreOptions {
+  check(
+    heartbeatIntervalMs > 0,
+    `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`,
+  );
+  check(
+    heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs,
+    `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times heartbeatIntervalMs ${heartbeatIntervalMs}`,
+  );
+  check(
+    maxEntrySizeBytes >= 1 && maxEntrySizeBytes <= MAX_ENTRY_SIZE_BYTES,
+    `maxEntrySizeBytes ${maxEntrySizeBytes} must be from 1 to ${MAX_ENTRY_SIZE_BYTES}`,
+  );
+  check(
+    Number.isInteger(snapshotDistance) && snapshotDistance >= 0,
+    `snapshotDistance ${snapshotDistance} must be a whole number, 0 for none`,
+  );
+  check(clusterId !== "", "The cluster's id is empty; name it");
+  return {
+    ...DEFAULT_CORE_OPTIONS,
+    heartbeatIntervalMs,
+    electionTimeoutMs,
+    maxEntryBytes: maxEntrySizeBytes + COMMAND_HEADER_BYTES,
+    maxUncommittedBytes: Math.max(
+      DEFAULT_CORE_OPTIONS.maxUncommittedBytes,
+      2 * maxEntrySizeBytes,
+    ),
+    diskStallTimeoutMs: 2 * electionTimeoutMs,
+    snapshotRetryMs: electionTimeoutMs,
+    trailingEntries: snapshotDistance * TRAILING_RATIO,
+    maxTrailingEntries: snapshotDistance * MAX_TRAILING_RATIO,
+  };
 }
 
 /** An in-memory single-member cluster, built from the log of a member whose cluster lost its quorum. */
@@ -357,16 +842,12 @@ export async function startSingleMemberCluster(
   options: Omit<RaftServerOptions, "transport">,
 ): Promise<SingleMemberCluster> {
   const { id, cluster, store } = options;
-  const stored = await store.open({
-    clusterId: cluster.clusterId,
-    nodeId: id,
-    incarnation: randomIdentity(systemRandom()),
-  });
+  const stored = await openStore(options, systemRandom());
   try {
     const former = newestConfiguration(stored);
     const draft = createMemoryLogStore();
     await copyLog(store, stored, draft);
-    const first = firstEntry(stored, former, id);
+    const first = soleMemberEntry(stored, former, id);
     await draft.append({
       hardState: { term: first.term, votedFor: id, commit: first.index },
       entries: [first],
@@ -407,8 +888,8 @@ function newestConfiguration(
   const configuration = newest === undefined
     ? snapshot?.configuration
     : decodeConfiguration(newest.data);
-  if (configuration !== undefined) return configuration;
-  throw new RaftError("bad_call", "The node belongs to no group yet");
+  check(configuration !== undefined, "The node belongs to no group yet");
+  return configuration;
 }
 
 async function copyLog(
@@ -418,16 +899,11 @@ async function copyLog(
 ): Promise<void> {
   await draft.open(identity);
   if (snapshot !== null) {
-    const { index, term, configuration, configurationIndex } = snapshot;
-    const writer = await draft.beginSnapshot({
-      index,
-      term,
-      configuration,
-      configurationIndex,
-    });
+    const { index, term } = snapshot;
+    const writer = await draft.beginSnapshot(snapshot);
     for (let at = 0; at < snapshot.sizeBytes;) {
-      const piece = await store.readSnapshot(index, at, COPY_BYTES);
-      invariant(piece.length > 0, "a snapshot has the size that it says");
+      const piece = await store.readSnapshot(index, at, SNAPSHOT_READ_BYTES);
+      invariant(piece.length > 0, "a snapshot is as long as its metadata says");
       await writer.write(piece);
       at += piece.length;
     }
@@ -440,7 +916,7 @@ async function copyLog(
 }
 
 /** The configuration entry that leaves only this member, in a term above all that it has seen. */
-function firstEntry(
+function soleMemberEntry(
   { identity, hardState, snapshot, entries }: StoredLog,
   former: Configuration,
   id: number,
@@ -448,13 +924,14 @@ function firstEntry(
   const own = former.members.find((member) =>
     member.id === id && member.incarnation === identity.incarnation
   );
-  if (own === undefined) {
-    throw new RaftError("membership", `Node ${id} was removed from its group`);
-  }
-  const last = entries.at(-1) ?? snapshot ?? { index: 0 };
+  check(
+    own !== undefined,
+    `Node ${id} was removed from its group`,
+    "membership",
+  );
   const members = [{ ...own, role: "voter", promoteTo: null } as const];
   return {
-    index: Math.max(last.index, snapshot?.index ?? 0) + 1,
+    index: Math.max(entries.at(-1)?.index ?? 0, snapshot?.index ?? 0) + 1,
     term: hardState.term + 1,
     kind: "configuration",
     data: encodeConfiguration({ ...former, members }),

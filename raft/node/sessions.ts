@@ -6,11 +6,7 @@ import {
   type Slab,
 } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
-import {
-  RAFT_OPERATION_KINDS,
-  type RaftOperation,
-  type RaftOperationKind,
-} from "../ports.ts";
+import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 
 /** The maximum number of sessions. The least recently used one, by log index, is evicted first. */
 const MAX_SESSIONS = 1024;
@@ -24,8 +20,7 @@ export const COMMAND_HEADER_BYTES = 20;
 const OPEN_SESSION = 0;
 const OPERATION = 1;
 
-/** The session of one proposer. */
-interface ProposerSession {
+interface Session {
   lastUsedIndex: Index;
   ackedBelow: number;
   /** Results by sequence number, kept until the proposer acknowledges them. */
@@ -36,164 +31,106 @@ interface ProposerSession {
  * The client sessions (dissertation §6.3). They are replicated state: every member detects the same duplicates, from
  * the log alone.
  */
-export interface SessionTable {
-  readonly sessions: Map<number, ProposerSession>;
-}
+export class Sessions {
+  readonly #byId = new Map<number, Session>();
 
-/** The decision whether to apply a command. */
-type CommandAdmission =
-  /** The command is new. */
-  | { readonly kind: "apply" }
-  /** The command was applied before; `result` is null if the proposer has acknowledged it. */
-  | { readonly kind: "duplicate"; readonly result: Uint8Array | null }
-  /** The session is unknown. The command may be a duplicate, so it is not applied. */
-  | { readonly kind: "expired" };
-
-/** Makes an empty table. */
-export function createSessionTable(): SessionTable {
-  return { sessions: new Map() };
-}
-
-/** Opens a session; opening it again changes nothing. */
-export function openSession(
-  table: SessionTable,
-  id: number,
-  index: Index,
-): void {
-  const existing = table.sessions.get(id);
-  if (existing) {
-    existing.lastUsedIndex = index;
-    return;
+  /** Opening a session again changes nothing. */
+  open(id: number, index: Index): void {
+    const existing = this.#byId.get(id);
+    if (existing) {
+      existing.lastUsedIndex = index;
+      return;
+    }
+    if (this.#byId.size >= MAX_SESSIONS) {
+      const [oldest] = [...this.#byId].reduce((a, b) =>
+        b[1].lastUsedIndex < a[1].lastUsedIndex ? b : a
+      );
+      this.#byId.delete(oldest);
+    }
+    this.#byId.set(id, {
+      lastUsedIndex: index,
+      ackedBelow: 0,
+      results: createSequenceMap(),
+    });
   }
-  if (table.sessions.size >= MAX_SESSIONS) dropOldest(table);
-  table.sessions.set(id, {
-    lastUsedIndex: index,
-    ackedBelow: 0,
-    results: createSequenceMap(),
-  });
-}
 
-function dropOldest(table: SessionTable): void {
-  let oldest = 0;
-  let oldestIndex = Infinity;
-  for (const [id, session] of table.sessions) {
-    if (session.lastUsedIndex >= oldestIndex) continue;
-    oldest = id;
-    oldestIndex = session.lastUsedIndex;
+  /**
+   * Calls `apply` unless the command is a duplicate, and returns the command's result. "acknowledged" is a duplicate
+   * whose result nobody waits for. "expired" means an unknown session: the command may be a duplicate, and is skipped.
+   */
+  applyOnce(
+    id: CommandId,
+    index: Index,
+    apply: () => Uint8Array,
+  ): Uint8Array | "acknowledged" | "expired" {
+    const session = this.#byId.get(id.session);
+    if (!session) return "expired";
+    const { results } = session;
+    session.lastUsedIndex = index;
+    if (id.ackedBelow > session.ackedBelow) {
+      session.ackedBelow = id.ackedBelow;
+      results.dropBelow(id.ackedBelow);
+    }
+    if (id.sequence < session.ackedBelow) return "acknowledged";
+    const result = results.get(id.sequence) ?? apply();
+    results.set(id.sequence, result);
+    invariant(
+      results.size <= SESSION_WINDOW * 2,
+      `session ${id.session} keeps ${results.size} results`,
+    );
+    return result;
   }
-  table.sessions.delete(oldest);
-}
 
-/** Decides whether a command is applied. */
-export function admitCommand(
-  table: SessionTable,
-  id: CommandId,
-  index: Index,
-): CommandAdmission {
-  const session = table.sessions.get(id.session);
-  if (!session) return { kind: "expired" };
-  session.lastUsedIndex = index;
-  forget(session, id.ackedBelow);
-  if (id.sequence < session.ackedBelow) {
-    return { kind: "duplicate", result: null };
+  resultsOf(id: number): SequenceMap<Uint8Array> | undefined {
+    return this.#byId.get(id)?.results;
   }
-  const result = session.results.get(id.sequence);
-  return result ? { kind: "duplicate", result } : { kind: "apply" };
-}
 
-function forget(session: ProposerSession, ackedBelow: number): void {
-  if (ackedBelow <= session.ackedBelow) return;
-  session.ackedBelow = ackedBelow;
-  session.results.dropBelow(ackedBelow);
-}
-
-/** Keeps the result of a command that was applied. */
-export function storeSessionResult(
-  table: SessionTable,
-  id: CommandId,
-  result: Uint8Array,
-): void {
-  const session = table.sessions.get(id.session);
-  invariant(session !== undefined, `session ${id.session} is unknown`);
-  session.results.set(id.sequence, result);
-  invariant(
-    session.results.size <= SESSION_WINDOW * 2,
-    `session ${id.session} keeps ${session.results.size} results`,
-  );
-}
-
-/** The kept result of a command, or undefined. */
-export function sessionResultOf(
-  table: SessionTable,
-  session: number,
-  sequence: number,
-): Uint8Array | undefined {
-  return table.sessions.get(session)?.results.get(sequence);
-}
-
-/**
- * Encodes a copy of the current table, one piece per session.
- *
- * @returns The pieces, for {@linkcode restoreSession}.
- */
-export function snapshotSessions(table: SessionTable): Iterable<Uint8Array> {
-  const copies = [...table.sessions].map(([id, session]) => ({
-    id,
-    lastUsedIndex: session.lastUsedIndex,
-    ackedBelow: session.ackedBelow,
-    results: [...session.results],
-  }));
-  return encodeAll(copies);
-}
-
-interface SessionCopy {
-  readonly id: number;
-  readonly lastUsedIndex: Index;
-  readonly ackedBelow: number;
-  readonly results: readonly (readonly [number, Uint8Array])[];
-}
-
-function* encodeAll(copies: readonly SessionCopy[]): Iterable<Uint8Array> {
-  for (const copy of copies) yield encodeSession(copy);
-}
-
-function encodeSession(copy: SessionCopy): Uint8Array {
-  let size = SESSION_HEADER_BYTES;
-  for (const [, result] of copy.results) {
-    size += RESULT_HEADER_BYTES + result.length;
+  /** Copies the sessions now, and encodes them lazily, one piece each. */
+  snapshot(): Iterable<Uint8Array> {
+    const copies = [...this.#byId].map(([id, session]) => ({
+      ...session,
+      id,
+      results: [...session.results],
+    }));
+    return copies.values().map(({ id, lastUsedIndex, ackedBelow, results }) => {
+      const size = results.reduce(
+        (sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length,
+        SESSION_HEADER_BYTES,
+      );
+      const bytes = new Uint8Array(size);
+      const view = new DataView(bytes.buffer);
+      view.setFloat64(0, id);
+      view.setFloat64(8, lastUsedIndex);
+      view.setFloat64(16, ackedBelow);
+      view.setUint32(24, results.length);
+      let at = SESSION_HEADER_BYTES;
+      for (const [sequence, result] of results) {
+        view.setFloat64(at, sequence);
+        view.setUint32(at + 8, result.length);
+        bytes.set(result, at + RESULT_HEADER_BYTES);
+        at += RESULT_HEADER_BYTES + result.length;
+      }
+      return bytes;
+    });
   }
-  const bytes = new Uint8Array(size);
-  const view = new DataView(bytes.buffer);
-  view.setFloat64(0, copy.id);
-  view.setFloat64(8, copy.lastUsedIndex);
-  view.setFloat64(16, copy.ackedBelow);
-  view.setUint32(24, copy.results.length);
-  let at = SESSION_HEADER_BYTES;
-  for (const [sequence, result] of copy.results) {
-    view.setFloat64(at, sequence);
-    view.setUint32(at + 8, result.length);
-    bytes.set(result, at + RESULT_HEADER_BYTES);
-    at += RESULT_HEADER_BYTES + result.length;
-  }
-  return bytes;
-}
 
-/** Restores one session from a piece of {@linkcode snapshotSessions}. */
-export function restoreSession(table: SessionTable, piece: Uint8Array): void {
-  const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
-  const results = createSequenceMap<Uint8Array>();
-  let at = SESSION_HEADER_BYTES;
-  for (let left = view.getUint32(24); left > 0; left--) {
-    const length = view.getUint32(at + 8);
-    const start = at + RESULT_HEADER_BYTES;
-    results.set(view.getFloat64(at), piece.slice(start, start + length));
-    at = start + length;
+  /** Adds the session in one piece of a snapshot. */
+  restore(piece: Uint8Array): void {
+    const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
+    const results = createSequenceMap<Uint8Array>();
+    let at = SESSION_HEADER_BYTES;
+    for (let left = view.getUint32(24); left > 0; left--) {
+      const length = view.getUint32(at + 8);
+      const start = at + RESULT_HEADER_BYTES;
+      results.set(view.getFloat64(at), piece.slice(start, start + length));
+      at = start + length;
+    }
+    this.#byId.set(view.getFloat64(0), {
+      lastUsedIndex: view.getFloat64(8),
+      ackedBelow: view.getFloat64(16),
+      results,
+    });
   }
-  table.sessions.set(view.getFloat64(0), {
-    lastUsedIndex: view.getFloat64(8),
-    ackedBelow: view.getFloat64(16),
-    results,
-  });
 }
 
 /** Identifies a command, so that it is applied only once even if it is sent several times. */
@@ -213,11 +150,6 @@ type SessionCommand =
     readonly operation: RaftOperation;
   };
 
-const KIND_CODES: ReadonlyMap<RaftOperationKind, number> = new Map(
-  RAFT_OPERATION_KINDS.map((kind, code) => [kind, code]),
-);
-
-/** Encodes the command that opens a session. */
 export function encodeOpenSession(session: number): Uint8Array {
   const bytes = new Uint8Array(7);
   bytes[0] = OPEN_SESSION;
@@ -236,7 +168,7 @@ export function encodeOperation(
   writeUint48(bytes, 1, id.session);
   writeUint48(bytes, 7, id.sequence);
   writeUint48(bytes, 13, id.ackedBelow);
-  bytes[19] = present(KIND_CODES.get(operation.kind), operation.kind);
+  bytes[19] = RAFT_OPERATION_KINDS.indexOf(operation.kind);
   bytes.set(operation.data, COMMAND_HEADER_BYTES);
   return bytes;
 }
@@ -272,20 +204,17 @@ export function operationBytesOf({ kind, data }: Entry): Uint8Array | null {
     : null;
 }
 
+/** Big-endian. A `Uint8Array` keeps the lowest eight bits of what is assigned. */
 function writeUint48(bytes: Uint8Array, offset: number, value: number): void {
-  const high = Math.floor(value / 0x100000000);
-  const low = value >>> 0;
-  bytes[offset] = high >>> 8;
-  bytes[offset + 1] = high;
-  bytes[offset + 2] = low >>> 24;
-  bytes[offset + 3] = low >>> 16;
-  bytes[offset + 4] = low >>> 8;
-  bytes[offset + 5] = low;
+  let rest = value;
+  for (let i = 5; i >= 0; i--) {
+    bytes[offset + i] = rest;
+    rest = Math.floor(rest / 256);
+  }
 }
 
 function readUint48(bytes: Uint8Array, offset: number): number {
-  const at = (i: number): number => bytes[offset + i] ?? 0;
-  const high = at(0) * 0x100 + at(1);
-  const low = at(2) * 0x1000000 + (at(3) << 16) + (at(4) << 8) + at(5);
-  return high * 0x100000000 + low;
+  let value = 0;
+  for (let i = 0; i < 6; i++) value = value * 256 + (bytes[offset + i] ?? 0);
+  return value;
 }

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { createLog, type SnapshotMeta } from "../core/mod.ts";
-import { createSnapshots, isSnapshotDue } from "./snapshots.ts";
+import { isSnapshotDue } from "./applier.ts";
 
 const POLICY = { distanceEntries: 10, minLogBytes: 4096, readBytes: 1024 };
 const OVERHEAD_BYTES = 32;
@@ -73,9 +73,7 @@ for (const { name, applied, logBytes, due, ...rest } of CASES) {
       kind: "command",
       data,
     }]);
-    const core = { nowMs: 0, snapshot: snapshotOf(100, stateBytes), log };
-    const applier = { applied, restoring: false };
-    const snapshots = { ...createSnapshots(), unreadableIndex };
-    assertEquals(isSnapshotDue(snapshots, POLICY, core, applier), due);
+    const core = { snapshot: snapshotOf(100, stateBytes), log };
+    assertEquals(isSnapshotDue(POLICY, core, applied, unreadableIndex), due);
   });
 }

@@ -1,41 +1,26 @@
-import { type Clock, MIN_HEARTBEATS, type Random } from "../../base/mod.ts";
-import {
-  type Configuration,
-  type CoreOptions,
-  DEFAULT_CORE_OPTIONS,
-  describeConfiguration,
-  type Entry,
-  type Incarnation,
-  type Index,
-  isRecentlyActive,
-  lastIndex,
-  latestConfiguration,
-  memberOf,
-  type MemberRole,
-  type NodeId,
-  type Role,
-  type Term,
-} from "../core/mod.ts";
-import { RaftError } from "../errors.ts";
+import type { Clock, Random } from "../../base/mod.ts";
 import type {
+  Configuration,
+  ConfigurationAt,
+  Entry,
+  Incarnation,
+  Index,
+  MemberRole,
+  Message,
+  NodeId,
+  Role,
+  SnapshotMeta,
+  Term,
+} from "../core/mod.ts";
+import type { RaftError } from "../errors.ts";
+import type {
+  LogBatch,
   LogIdentity,
   RaftLogStore,
   RaftOperation,
   RaftStateMachine,
   RaftTransport,
 } from "../ports.ts";
-import type { Driver } from "./driver.ts";
-import type { DriverObserver } from "./ports.ts";
-import { COMMAND_HEADER_BYTES } from "./sessions.ts";
-
-/** The trailing entries kept for lagging followers, as a multiple of the snapshot distance. */
-const TRAILING_RATIO = 1;
-/** The most trailing entries kept while a member receives a snapshot, as a multiple of the snapshot distance. */
-const MAX_TRAILING_RATIO = 10;
-/** Two entries of this size and all other uncommitted entries must fit into one write of any store. */
-const MAX_ENTRY_SIZE_BYTES = 32 << 20;
-/** The default distance between two snapshots. */
-export const DEFAULT_SNAPSHOT_DISTANCE = 10_000;
 
 /** Options for `createRaftServer`. */
 export interface RaftServerOptions {
@@ -288,69 +273,6 @@ export interface RaftClusterConfig {
   readonly maxEntrySizeBytes?: number;
 }
 
-/**
- * Validates a cluster's settings and converts them to core options.
- *
- * @param config The cluster's settings.
- * @returns The options.
- * @throws {RaftError} If a setting is invalid; the message names it.
- */
-export function coreOptionsOf(config: RaftClusterConfig): CoreOptions {
-  const {
-    heartbeatIntervalMs = DEFAULT_CORE_OPTIONS.heartbeatIntervalMs,
-    electionTimeoutMs = DEFAULT_CORE_OPTIONS.electionTimeoutMs,
-    maxEntrySizeBytes = DEFAULT_CORE_OPTIONS.maxEntryBytes,
-    snapshotDistance = DEFAULT_SNAPSHOT_DISTANCE,
-  } = config;
-  const problem = timingProblem(heartbeatIntervalMs, electionTimeoutMs) ??
-    sizeProblem(maxEntrySizeBytes, snapshotDistance) ?? nameProblem(config);
-  if (problem) throw new RaftError("bad_call", problem);
-  return {
-    ...DEFAULT_CORE_OPTIONS,
-    heartbeatIntervalMs,
-    electionTimeoutMs,
-    maxEntryBytes: maxEntrySizeBytes + COMMAND_HEADER_BYTES,
-    maxUncommittedBytes: Math.max(
-      DEFAULT_CORE_OPTIONS.maxUncommittedBytes,
-      2 * maxEntrySizeBytes,
-    ),
-    diskStallTimeoutMs: 2 * electionTimeoutMs,
-    snapshotRetryMs: electionTimeoutMs,
-    trailingEntries: snapshotDistance * TRAILING_RATIO,
-    maxTrailingEntries: snapshotDistance * MAX_TRAILING_RATIO,
-  };
-}
-
-function timingProblem(
-  heartbeatIntervalMs: number,
-  electionTimeoutMs: number,
-): string | null {
-  if (!(heartbeatIntervalMs > 0)) {
-    return `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`;
-  }
-  if (heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs) return null;
-  return `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times ` +
-    `heartbeatIntervalMs ${heartbeatIntervalMs}`;
-}
-
-function sizeProblem(
-  maxEntrySizeBytes: number,
-  snapshotDistance: number,
-): string | null {
-  const fits = maxEntrySizeBytes >= 1 &&
-    maxEntrySizeBytes <= MAX_ENTRY_SIZE_BYTES;
-  if (!fits) {
-    return `maxEntrySizeBytes ${maxEntrySizeBytes} must be from 1 to ` +
-      `${MAX_ENTRY_SIZE_BYTES}`;
-  }
-  if (Number.isInteger(snapshotDistance) && snapshotDistance >= 0) return null;
-  return `snapshotDistance ${snapshotDistance} must be a whole number, 0 for none`;
-}
-
-function nameProblem(config: RaftClusterConfig): string | null {
-  return config.clusterId === "" ? "The cluster's id is empty; name it" : null;
-}
-
 /** This node's view of a member. */
 export interface MemberStatus {
   readonly id: NodeId;
@@ -401,60 +323,72 @@ export type Leadership = Pick<
   "role" | "term" | "leaderId" | "removedAt" | "configurationIndex"
 >;
 
-/** Returns the leadership part of the status. */
-export function leadershipOf({ core }: Driver): Leadership {
-  const { role, term, leaderId, removedAt } = core;
-  const { index } = latestConfiguration(core.configurations);
-  return { role, term, leaderId, removedAt, configurationIndex: index };
+/** Called once, with null on success. */
+export type DiskCallback = (error: Error | null) => void;
+
+/** Writes one snapshot. */
+export interface DiskSnapshotWriter {
+  write(data: Uint8Array, done: DiskCallback): void;
+  /** Makes the snapshot durable and current, then passes its metadata to `done`. */
+  commit(done: (result: SnapshotMeta | Error) => void): void;
+  abort(): void;
 }
 
-/** Describes a driver's state. */
-export function raftStatusOf(driver: Driver): RaftStatus {
-  const { core, applier } = driver;
-  const at = latestConfiguration(core.configurations);
-  return {
-    id: core.id,
-    incarnation: core.incarnation,
-    role: core.role,
-    term: core.term,
-    leaderId: core.leaderId,
-    commitIndex: core.commit,
-    appliedIndex: applier.applied,
-    lastIndex: lastIndex(core.log),
-    durableIndex: core.log.stableIndex,
-    firstIndex: core.log.baseIndex + 1,
-    snapshotIndex: core.snapshot?.index ?? 0,
-    logSizeBytes: core.log.sizeBytes,
-    configuration: at.configuration,
-    configurationIndex: at.index,
-    removedAt: core.removedAt,
-    members: at.configuration.members.map(({ id }) => memberStatus(driver, id)),
-    queuedWrites: driver.persister.queue.length,
-    pendingProposals: driver.proposals.waiters.size,
-    pendingReads: driver.reads.waiting,
-    summary: `${core.role} in term ${core.term}, ` +
-      `${core.leaderId === 0 ? "no leader" : `leader ${core.leaderId}`}, ` +
-      `members ${describeConfiguration(at.configuration)}`,
-  };
+/**
+ * A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously.
+ */
+export interface DriverDisk {
+  append(batch: LogBatch, done: DiskCallback): void;
+  compact(index: Index, term: Term, done: DiskCallback): void;
+  reset(index: Index, term: Term, done: DiskCallback): void;
+  beginSnapshot(
+    meta: Omit<SnapshotMeta, "sizeBytes">,
+    done: (result: DiskSnapshotWriter | Error) => void,
+  ): void;
+  readSnapshot(
+    index: Index,
+    offset: number,
+    maxBytes: number,
+    done: (result: Uint8Array | Error) => void,
+  ): void;
 }
 
-function memberStatus({ core }: Driver, id: NodeId): MemberStatus {
-  const { configuration } = latestConfiguration(core.configurations);
-  const member = memberOf(configuration, id);
-  const progress = core.leader?.progress.get(id);
-  const own = id === core.id && core.leader !== null;
-  return {
-    id,
-    incarnation: member?.incarnation ?? 0,
-    address: member?.address ?? "",
-    role: member?.role ?? "learner",
-    matchIndex: own ? core.log.stableIndex : progress?.match ?? null,
-    lastContactMs: own
-      ? 0
-      : progress
-      ? core.nowMs - progress.lastContactMs
-      : null,
-    active: own ? true : progress ? isRecentlyActive(core, progress) : null,
-    gone: core.gone.has(id),
-  };
+/** Hooks for metrics, logging and tracing. */
+export interface DriverObserver {
+  /** A batch became durable. */
+  readonly persisted?: (entries: number, tookMs: number) => void;
+  /** Entries were applied. */
+  readonly applied?: (entries: number, tookMs: number) => void;
+  /** A proposal of this node was applied. */
+  readonly committed?: (tookMs: number) => void;
+  /** A snapshot of this node's state is durable. */
+  readonly snapshotTaken?: (sizeBytes: number, tookMs: number) => void;
+  /** A snapshot could not be read for a member that needs it; another one is taken in its place. */
+  readonly snapshotUnreadable?: (index: number, error: Error) => void;
+  /** A leader's snapshot is installed. */
+  readonly snapshotInstalled?: (sizeBytes: number) => void;
+  /** Entries are about to be written to this node's log. */
+  readonly appending?: (entries: readonly Entry[], isLeader: boolean) => void;
+  /** An entry is about to be applied. */
+  readonly applying?: (entry: Entry) => void;
+}
+
+/** The external dependencies of a driver. */
+export interface DriverPorts {
+  readonly disk: DriverDisk;
+  readonly machine: RaftStateMachine;
+  readonly random: Random;
+  readonly observer: DriverObserver;
+  readonly nowMs: () => number;
+  send(message: Message): void;
+  /** Calls `run` soon, after this turn's messages have been sent. */
+  afterSending(run: () => void): void;
+  probe(peer: NodeId): void;
+  setPeers(peers: ReadonlyMap<NodeId, string>, at: ConfigurationAt): void;
+  /** Schedules a call of `Driver.run` in a later turn. */
+  wake(): void;
+  /** Reports a fatal error. Called once. */
+  readonly fail: (error: Error) => void;
+  /** Role, term, leader, configuration, commit or applied index or snapshot changed. */
+  changed(): void;
 }

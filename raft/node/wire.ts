@@ -3,13 +3,11 @@ import {
   type ByteWriter,
   createByteWriter,
   createVarintReader,
-  invariant,
   readByte,
   readBytes,
   reserveBytes,
   shortLivedBytes,
   type VarintReader,
-  varintSize,
   writeVarint,
 } from "../../base/mod.ts";
 
@@ -57,16 +55,6 @@ export function writeLengthPrefixed(
   writeVarint(writer, value.length);
   const at = reserveBytes(writer, value.length);
   writeByteString(value, writer.bytes, at);
-}
-
-/**
- * Returns the number of bytes that {@linkcode writeLengthPrefixed} writes.
- *
- * @param value The bytes.
- * @returns The size including the length prefix.
- */
-export function lengthPrefixedSize(value: ByteString): number {
-  return varintSize(value.length) + value.length;
 }
 
 /**
@@ -236,69 +224,6 @@ export function digestBytes(digest: number, value: Uint8Array): number {
   let hash = digestNumber(digest, value.length);
   for (const byte of value) hash = Math.imul(hash ^ byte, PRIME);
   return hash >>> 0;
-}
-
-/** Produces the pieces of a snapshot. */
-export interface PieceSource {
-  /** Makes the next piece, or null when there is no more. */
-  next(): Uint8Array | null;
-  /** Called once: at the end, on `return()`, or when `next` throws. */
-  release(): void;
-}
-
-/**
- * Iterates lazily over a snapshot's pieces. A generator would leak the source: if it is abandoned before its first
- * `next()`, its `finally` never runs.
- *
- * @param source Produces one piece per call.
- * @param onClose Called after the source is released.
- * @returns A single-use iterator.
- */
-function lazyPieces(
-  source: PieceSource,
-  onClose: () => void,
-): IterableIterator<Uint8Array> {
-  let open = true;
-  function close(): IteratorReturnResult<undefined> {
-    if (open) {
-      open = false;
-      source.release();
-      onClose();
-    }
-    return { done: true, value: undefined };
-  }
-  function next(): IteratorResult<Uint8Array> {
-    if (!open) return close();
-    let piece: Uint8Array | null = null;
-    try {
-      piece = source.next();
-    } finally {
-      if (piece === null) close();
-    }
-    return piece === null ? close() : { done: false, value: piece };
-  }
-  const pieces: IterableIterator<Uint8Array> = {
-    next,
-    return: close,
-    [Symbol.iterator]: () => pieces,
-  };
-  return pieces;
-}
-
-/**
- * Makes a state machine's `createSnapshot`, which allows one snapshot at a time.
- *
- * @param open Starts a snapshot of the current state.
- */
-export function oneSnapshotAtATime(
-  open: () => PieceSource,
-): () => Iterable<Uint8Array> {
-  let isOpen = false;
-  return () => {
-    invariant(!isOpen, "another snapshot is still in progress");
-    isOpen = true;
-    return lazyPieces(open(), () => isOpen = false);
-  };
 }
 
 /**

@@ -14,7 +14,6 @@ import type {
 } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./apply.ts";
 import {
   BOOLEAN_FIELD,
   BYTES_FIELD,
@@ -33,9 +32,20 @@ import {
   UNSIGNED_FIELD,
   unsupportedField,
 } from "./etcd_body.ts";
-import type { KvListing, KvMachine } from "./machine.ts";
-import type { KvComparison, KvRange, KvRelation, KvStep } from "./operation.ts";
-import type { KvRecord, KvStepResult } from "./result.ts";
+import {
+  type KvListing,
+  type KvMachine,
+  REVISION_COMPACTED,
+  REVISION_IN_FUTURE,
+} from "./machine.ts";
+import type {
+  KvComparison,
+  KvRange,
+  KvRecord,
+  KvRelation,
+  KvStep,
+  KvStepResult,
+} from "./operation.ts";
 import { commitKvOperation, requireKeys } from "./routes.ts";
 import {
   ETCD_DELETE_RESPONSE,

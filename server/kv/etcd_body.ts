@@ -3,7 +3,7 @@ import { fromBase64, type RouteBody } from "../platform/http/define_route.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import { parseJsonObject } from "../platform/http/request_handler.ts";
 import type { JsonSchema } from "../platform/http/route.ts";
-import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./apply.ts";
+import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
 import type { KvRange } from "./operation.ts";
 
 /** The description and the parser of a field in an etcd request. */

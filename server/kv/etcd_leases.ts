@@ -14,8 +14,11 @@ import {
   UNSIGNED_FIELD,
   unsupportedField,
 } from "./etcd_body.ts";
-import { encodeKvOperation, type KvOperation } from "./operation.ts";
-import { decodeKvResult } from "./result.ts";
+import {
+  decodeKvResult,
+  encodeKvOperation,
+  type KvOperation,
+} from "./operation.ts";
 import { commitKvOperation, requireLease } from "./routes.ts";
 import {
   ETCD_DONE_RESPONSE,

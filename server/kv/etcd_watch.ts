@@ -2,7 +2,6 @@ import { jsonAnswers } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { REVISION_COMPACTED } from "./apply.ts";
 import { etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
 import {
   BOOLEAN_FIELD,
@@ -18,7 +17,7 @@ import {
   optionalField,
   unsupportedField,
 } from "./etcd_body.ts";
-import type { KvRevision } from "./machine.ts";
+import { type KvRevision, REVISION_COMPACTED } from "./machine.ts";
 import { requireKeys } from "./routes.ts";
 import {
   ETCD_WATCH_RESPONSE,

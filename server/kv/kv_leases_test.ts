@@ -1,9 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import { createKvMachine, type KvMachine } from "./machine.ts";
-import { encodeKvOperation, type KvOperation } from "./operation.ts";
-import { decodeKvResult, type KvResult } from "./result.ts";
-import { MAX_TICK_MS } from "./store.ts";
+import { createKvMachine, type KvMachine, MAX_TICK_MS } from "./machine.ts";
+import {
+  decodeKvResult,
+  encodeKvOperation,
+  type KvOperation,
+  type KvResult,
+} from "./operation.ts";
 
 const EVERYTHING = { key: "", rangeEnd: "\0" };
 
@@ -196,13 +199,14 @@ Deno.test("a snapshot holds leases of its own moment, whatever ends while it is 
   const machine = createKvMachine();
   grant(machine, 1, 1000);
   for (let n = 0; n < 3000; n++) put(machine, `k${n}`, 1);
-  const { leaseCount } = machine;
   const index = machine.getLastAppliedIndex();
   const digest = machine.digest();
   const pieces: Uint8Array[] = [];
   for (const piece of machine.createSnapshot(index)) {
     pieces.push(piece);
-    if (leaseCount() > 0) apply(machine, { type: "lease_revoke", id: 1 });
+    if (machine.leaseCount() > 0) {
+      apply(machine, { type: "lease_revoke", id: 1 });
+    }
   }
   assertEquals(machine.size(), 0);
   const copy = createKvMachine();

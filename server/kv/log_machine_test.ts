@@ -166,7 +166,7 @@ Deno.test("restoreFromSnapshot() refuses damaged logs and leaves the log as it w
     ["no header", [first], "unexpected type"],
     ["swapped pieces", [header, second, first], "out of order"],
     ["a cut piece", [header, first.slice(0, -1)], "damaged"],
-    ["another format", [new Uint8Array([1, 9, 1, 0])], "header"],
+    ["another format", [new Uint8Array([0, 9, 1, 0])], "header"],
   ];
   for (const [name, damaged, message] of cases) {
     const machine = createLogMachine();

@@ -1,263 +1,76 @@
+import { invariant, present } from "../../base/mod.ts";
+import type {
+  Index,
+  RaftOperation,
+  RaftStateMachine,
+  SnapshotRestore,
+} from "../../raft/mod.ts";
 import {
-  createVarintReader,
-  finishWriter,
-  invariant,
-  isFullyRead,
-  readByte,
-  readVarint,
-  writeByte,
-  writeVarint,
-} from "../../base/mod.ts";
-import type { RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
-import {
-  badSnapshotError,
   type ByteString,
-  createVarintWriter,
-  oneSnapshotAtATime,
-  PIECE_BYTES,
-  type PieceSource,
+  DIGEST_START,
+  digestByteString,
+  digestNumber,
+  encodeMachineRefusal,
+  type MachineRefusal,
 } from "../../raft/node/mod.ts";
-import { applyKvOperation } from "./apply.ts";
-import { decodeKvOperation, type KvRange } from "./operation.ts";
-import { type KvRecord, readKvRecord, writeKvRecord } from "./result.ts";
-import { createSortedKeys, mergeSorted } from "./sorted_keys.ts";
+import { decode, encodeAccepted } from "./codec.ts";
 import {
-  createKeyMap,
-  createKvHistory,
-  createKvState,
-  digestKvState,
-  type KvChange,
-  type KvLease,
-  type KvLeases,
-  type KvState,
-  leaseRemainingMs,
-  moveKeyToLease,
-  putRecord,
-  recordBytes,
-  recordOf,
-  restoreLease,
-  spanOf,
-} from "./store.ts";
+  KV_OPERATION,
+  KV_RESULT,
+  type KvComparison,
+  type KvOperation,
+  type KvOperationOf,
+  type KvRange,
+  type KvRecord,
+  type KvResult,
+  type KvStep,
+  type KvStepResult,
+} from "./operation.ts";
+import { type KeySpan, mergeSorted } from "./sorted_keys.ts";
+import { type KvChange, type KvLease, KvStore, recordBytes } from "./store.ts";
 
-/** The number of changes scanned per call. The last revision is always completed. */
+/** etcd's error texts. Clients compare them, so they must not change. */
+export const REVISION_COMPACTED =
+  "etcdserver: mvcc: required revision has been compacted";
+export const REVISION_IN_FUTURE =
+  "etcdserver: mvcc: required revision is a future revision";
+const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
+const LEASE_EXISTS = "etcdserver: lease already exists";
+const LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL";
+const TOO_MANY_STEPS = "etcdserver: too many operations in txn request";
+const KEY_MISSING = "etcdserver: key is not provided";
+const KEY_TWICE = "etcdserver: duplicate key given in txn request";
+
+const DEFAULT_MAX_SIZE_BYTES = 1024 ** 3;
+const DEFAULT_LIST_LIMIT = 1000;
+/** How many comparisons, and steps in each list, a transaction may have; etcd's bound. */
+const MAX_TRANSACTION_STEPS = 128;
+/** How many keys a transaction may compare in all, which bounds the time that it takes. */
+const MAX_COMPARED_KEYS = 10_000;
+/** The size limit for the records in a result. The last record may exceed it. */
+const MAX_RESULT_BYTES = 1024 * 1024;
+/** The number of changes scanned per call of `changes`. The last revision is always completed. */
 const MAX_SCANNED_CHANGES = 1024;
 /** The size of the changes per call, not counting the last revision. This much is buffered for a stalled watcher. */
 const MAX_CHANGES_BYTES = 64 * 1024;
-const FORMAT = 3;
-const HEADER = 1;
-const RECORDS = 2;
-const LEASES = 3;
-
-/** The maximum number of leases per piece. */
-const LEASES_PER_PIECE = 1024;
-
-/** The maximum number of keys scanned per piece, which bounds the time per piece. */
-const KEYS_PER_PIECE = 2048;
-
-/** Settings of a key-value store. They must be equal on all members, or the replicas diverge. */
-interface KvMachineOptions {
-  /**
-   * The size limit, counting 128 bytes of overhead per record. Puts beyond it are refused as "full"; deletes still
-   * work. A function must depend only on replicated state.
-   *
-   * @default {1073741824}
-   */
-  readonly maxSizeBytes?: number | (() => number);
-}
-
-/** Settings of {@linkcode KvMachine.list} and {@linkcode KvMachine.listAt}. */
-interface KvListOptions {
-  /**
-   * The greatest number of records to return; 0 only counts.
-   *
-   * @default {1000}
-   */
-  readonly limit?: number;
-}
-
-/** A replicated key-value store modelled on etcd. */
-export interface KvMachine extends RaftStateMachine {
-  /** Returns a key's record, or null. */
-  get(key: ByteString): KvRecord | null;
-  /** Returns the records of a range, in order of key. */
-  list(range: KvRange, options?: KvListOptions): KvListing;
-  /**
-   * Returns the records of a range at a past or the current revision; null if this member's history no longer reaches
-   * it.
-   */
-  listAt(
-    range: KvRange,
-    revision: number,
-    options?: KvListOptions,
-  ): KvListing | null;
-  /**
-   * Returns the next changes after a revision from this member's history: whole revisions, up to about 64 KiB or a
-   * thousand changes.
-   */
-  changes(options: KvChangesOptions): KvChanges;
-  /** Returns the oldest revision in this member's history. */
-  oldestRevision(): number;
-  /** Returns a lease, or null. */
-  lease(id: number): KvLease | null;
-  /** Returns a lease's guaranteed remaining TTL; 0 if it does not exist. */
-  remainingMs(id: number): number;
-  /** Returns all lease ids, sorted. */
-  leaseIds(): number[];
-  /** Returns how many leases there are. */
-  leaseCount(): number;
-  /** Returns the lease clock. */
-  clockMs(): number;
-  /** Returns the number of operations that changed something: the revision of the newest change. */
-  revision(): number;
-  /** Returns the number of keys. */
-  size(): number;
-  /** Returns about how large a snapshot would be; what `maxSizeBytes` limits. */
-  sizeBytes(): number;
-  /** Computes a checksum of the state, for comparison with other members; goes through every key. */
-  digest(): number;
-}
-
 /**
- * Makes an empty key-value store.
- *
- * @param options Its limits.
- * @returns The machine.
- *
- * @example Usage
- * ```ts
- * import { textToByteString } from "../../raft/node/wire.ts";
- * import { createKvMachine } from "./machine.ts";
- * import { encodeKvOperation } from "./operation.ts";
- * import { decodeKvResult } from "./result.ts";
- *
- * const machine = createKvMachine();
- * const key = textToByteString("color");
- * const value = textToByteString("blue");
- * const data = encodeKvOperation({ type: "put", key, value, returnPrevious: false });
- * const result = decodeKvResult(machine.applyOperation({ kind: "custom", data }, 1));
- * if (result.type !== "put" || result.revision !== 1) throw new Error("First revision expected");
- * if (machine.get(key)?.value !== value) throw new Error("The key must be there");
- * ```
+ * The most that one tick advances the lease clock. A tick's interval may have started this long before a grant that
+ * precedes it in the log, so every lease is extended by this much.
  */
-export function createKvMachine(options: KvMachineOptions = {}): KvMachine {
-  const { maxSizeBytes = 1024 ** 3 } = options;
-  let state = createKvState();
-  let lastApplied = 0;
+export const MAX_TICK_MS = 1000;
+const MAX_LEASES = 10_000;
+/** The maximum number of leases that one tick expires. The next tick continues. */
+const MAX_EXPIRED_AT_ONCE = 100;
+/** As in etcd. */
+const MAX_LEASE_TTL_MS = 9_000_000_000_000;
 
-  const createSnapshot = oneSnapshotAtATime(() => snapshotKvState(state));
+const COMPARED_FIELDS = {
+  version: "version",
+  create_revision: "createRevision",
+  mod_revision: "modRevision",
+} as const;
 
-  return {
-    get: (key) => state.records.get(key) ?? null,
-    list: (range, { limit = 1000 } = {}) => list(state, range, limit),
-    listAt: (range, revision, { limit = 1000 } = {}) =>
-      listAtRevision(state, range, revision, limit),
-    changes: (options) => readKvChanges(state, options),
-    oldestRevision: () => state.history.floor() + 1,
-    lease: (id) => state.leases.byId.get(id) ?? null,
-    remainingMs: (id) => leaseRemainingMs(state.leases, id),
-    leaseIds: () => [...state.leases.byId.keys()].sort((a, b) => a - b),
-    leaseCount: () => state.leases.byId.size,
-    clockMs: () => state.leases.clockMs,
-    revision: () => state.revision,
-    size: () => state.keys.size(),
-    sizeBytes: () => state.sizeBytes,
-    digest: () => digestKvState(state),
-    applyOperation: ({ data }, index) => {
-      invariant(index > lastApplied, "an operation is applied out of order");
-      const operation = decodeKvOperation(data);
-      const limit = typeof maxSizeBytes === "number"
-        ? maxSizeBytes
-        : maxSizeBytes();
-      const result = applyKvOperation(state, operation, limit);
-      lastApplied = index;
-      return result;
-    },
-    createSnapshot,
-    restoreFromSnapshot: (index) =>
-      restoreKvState((restored) => {
-        state = restored;
-        lastApplied = index;
-      }),
-    getLastAppliedIndex: () => lastApplied,
-  };
-}
-
-function list(state: KvState, range: KvRange, limit: number): KvListing {
-  const span = spanOf(range);
-  const count = state.keys.count(span);
-  const records: KvRecord[] = [];
-  for (const key of state.keys.keys(span)) {
-    if (records.length >= limit) break;
-    records.push(recordOf(state, key));
-  }
-  return { records, count, more: records.length < count };
-}
-
-/** The key range and start revision for `KvMachine.changes`. */
-interface KvChangesOptions extends KvRange {
-  /** The revision after which to begin. */
-  readonly after: number;
-}
-
-/** The matching changes of one revision. */
-export interface KvRevision {
-  readonly revision: number;
-  readonly changes: readonly KvChange[];
-}
-
-/** Changes in the order of their revisions. */
-type KvChanges =
-  /** This member no longer has the requested revision; `oldest` is the first that it has. */
-  | { readonly type: "compacted"; readonly oldest: number }
-  | {
-    readonly type: "changes";
-    /** The revisions with matching changes. No revision is split. */
-    readonly revisions: readonly KvRevision[];
-    /** The last revision that this result covers. */
-    readonly through: number;
-  };
-
-/**
- * Finds the next changes after a revision.
- *
- * @param state The store.
- * @param options The key range and start revision.
- * @returns Whole revisions, in order.
- */
-function readKvChanges(
-  state: KvState,
-  options: KvChangesOptions,
-): KvChanges {
-  const { history } = state;
-  const { after } = options;
-  if (after < history.floor()) {
-    return { type: "compacted", oldest: history.floor() + 1 };
-  }
-  const { start, end } = spanOf(options);
-  const revisions: { revision: number; changes: KvChange[] }[] = [];
-  let through = after;
-  let looked = 0;
-  let bytes = 0;
-  for (const change of history.after(after)) {
-    const { key, value, modRevision } = change.after;
-    if (modRevision > through) {
-      if (looked >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES) {
-        return { type: "changes", revisions, through };
-      }
-      through = modRevision;
-    }
-    looked += 1;
-    if (key < start || (end !== null && key >= end)) continue;
-    bytes += recordBytes(key, value);
-    const last = revisions.at(-1);
-    if (last?.revision === modRevision) last.changes.push(change);
-    else revisions.push({ revision: modRevision, changes: [change] });
-  }
-  through = Math.max(after, state.revision);
-  return { type: "changes", revisions, through };
-}
-
-/** Part of a key-value store, in order of key. */
+/** Part of a key-value store, in key order. */
 export interface KvListing {
   readonly records: readonly KvRecord[];
   /** How many keys the range has in all. */
@@ -266,203 +79,511 @@ export interface KvListing {
   readonly more: boolean;
 }
 
-/**
- * Returns the records of a range at a revision, by undoing the later changes.
- *
- * @param state The store.
- * @param range The key range.
- * @param revision A past or the current revision.
- * @param limit How many records to return at most.
- * @returns The records, or null if the history no longer reaches the revision.
- */
-function listAtRevision(
-  state: KvState,
-  range: KvRange,
-  revision: number,
-  limit: number,
-): KvListing | null {
-  if (revision < state.history.floor()) return null;
-  const span = spanOf(range);
-  const old = new Map<ByteString, KvRecord | null>();
-  for (const { after, before } of state.history.backTo(revision)) {
-    const { key } = after;
-    if (key < span.start || (span.end !== null && key >= span.end)) continue;
-    old.set(key, before);
-  }
-  let count = state.keys.count(span);
-  for (const [key, before] of old) {
-    count += (before === null ? 0 : 1) - (state.records.get(key) ? 1 : 0);
-  }
-  const records: KvRecord[] = [];
-  for (
-    const key of mergeSorted(state.keys.keys(span), [...old.keys()].sort())
-  ) {
-    if (records.length >= limit) break;
-    const before = old.get(key);
-    const record = before === undefined ? recordOf(state, key) : before;
-    if (record !== null) records.push(record);
-  }
-  return { records, count, more: records.length < count };
+/** The matching changes of one revision. */
+export interface KvRevision {
+  readonly revision: number;
+  readonly changes: KvChange[];
 }
 
-/**
- * Starts a copy-on-write snapshot, which writes the records in key order. When a key changes that is not written yet,
- * its old record (or its absence) is kept until the snapshot reaches it.
- *
- * @param state The state, which may change between pieces but through `kv_state.ts` only.
- * @returns The pieces.
- */
-function snapshotKvState(state: KvState): PieceSource {
-  const head = [headerPiece(state), ...leasePieces(state.leases)];
-  const old = createKeyMap<KvRecord | null>();
-  const deleted = createSortedKeys();
-  // No key is empty, so every key comes after this.
-  let passed: ByteString = "";
-  let isEnd = false;
-
-  state.beforeChange = (key, before, change) => {
-    if (key <= passed) return;
-    const kept = old.get(key);
-    if (kept === undefined) old.set(key, before);
-    if (change === "put") return;
-    // Forget a key that was created and deleted during the snapshot, so that such keys do not pile up.
-    if (kept === null) old.remove(key);
-    else deleted.insert(key);
+type KvChanges =
+  /** This member no longer has the requested revision; `oldest` is the first that it has. */
+  | { readonly type: "compacted"; readonly oldest: number }
+  /** `through` is the last revision that the result covers. */
+  | {
+    readonly type: "changes";
+    readonly revisions: readonly KvRevision[];
+    readonly through: number;
   };
 
-  function recordsPiece(): Uint8Array | null {
-    const writer = createVarintWriter(PIECE_BYTES);
-    writeByte(writer, RECORDS);
-    let looked = 0;
-    const keys = mergeSorted(
-      state.keys.keysAfter(passed),
-      deleted.keysAfter(passed),
+/**
+ * Makes an empty key-value store. Puts beyond `maxSizeBytes` are refused as "full"; deletes still work. The limit must
+ * be equal on all members, so a function may depend only on replicated state.
+ */
+export function createKvMachine(
+  { maxSizeBytes = DEFAULT_MAX_SIZE_BYTES }: {
+    readonly maxSizeBytes?: number | (() => number);
+  } = {},
+): KvMachine {
+  return new KvMachine(
+    typeof maxSizeBytes === "number" ? () => maxSizeBytes : maxSizeBytes,
+  );
+}
+
+/** A replicated key-value store modelled on etcd. */
+export class KvMachine implements RaftStateMachine {
+  readonly #maxSizeBytes: () => number;
+  #store = new KvStore();
+  #applied: Index = 0;
+
+  constructor(maxSizeBytes: () => number) {
+    this.#maxSizeBytes = maxSizeBytes;
+  }
+
+  get(key: ByteString): KvRecord | null {
+    return this.#store.get(key);
+  }
+
+  /** A `limit` of 0 only counts. */
+  list(range: KvRange, options?: { readonly limit?: number }): KvListing {
+    return present(
+      this.listAt(range, this.revision(), options),
+      "the current revision",
     );
-    for (const key of keys) {
-      const before = old.get(key);
-      const record = before === undefined ? recordOf(state, key) : before;
-      if (before !== undefined) old.remove(key);
-      passed = key;
-      if (record !== null) writeKvRecord(writer, record, "timed");
-      looked += 1;
-      if (writer.at >= PIECE_BYTES - 1024 || looked === KEYS_PER_PIECE) {
-        return finishWriter(writer);
-      }
-    }
-    isEnd = true;
-    return looked === 0 ? null : finishWriter(writer);
   }
 
+  /** Lists a range at a revision, by undoing the later changes; null if this member's history no longer reaches it. */
+  listAt(
+    range: KvRange,
+    revision: number,
+    { limit = DEFAULT_LIST_LIMIT } = {},
+  ): KvListing | null {
+    const { history, keys } = this.#store;
+    if (revision < history.floor) return null;
+    const span = spanOf(range);
+    let count = keys.count(span);
+    const old = new Map<ByteString, KvRecord | null>();
+    for (const { after: { key }, before } of history.after(revision)) {
+      if (old.has(key) || !isInSpan(key, span)) continue;
+      old.set(key, before);
+      count += (before ? 1 : 0) - (this.get(key) ? 1 : 0);
+    }
+    const records: KvRecord[] = [];
+    for (const key of mergeSorted(keys.keys(span), [...old.keys()].sort())) {
+      if (records.length >= limit) break;
+      const record = old.has(key) ? old.get(key) : this.get(key);
+      if (record) records.push(record);
+    }
+    return { records, count, more: records.length < count };
+  }
+
+  /** The next changes of a range after a revision, from this member's history. No revision is split. */
+  changes(
+    { after, ...range }: KvRange & { readonly after: number },
+  ): KvChanges {
+    const { history } = this.#store;
+    if (after < history.floor) {
+      return { type: "compacted", oldest: this.oldestRevision() };
+    }
+    const span = spanOf(range);
+    const revisions: KvRevision[] = [];
+    let through = after;
+    let scanned = 0;
+    let bytes = 0;
+    for (const change of history.after(after)) {
+      const { key, modRevision } = change.after;
+      if (
+        modRevision > through &&
+        (scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES)
+      ) {
+        return { type: "changes", revisions, through };
+      }
+      through = modRevision;
+      scanned += 1;
+      if (!isInSpan(key, span)) continue;
+      bytes += recordBytes(change.after);
+      const last = revisions.at(-1);
+      if (last?.revision === modRevision) last.changes.push(change);
+      else revisions.push({ revision: modRevision, changes: [change] });
+    }
+    return {
+      type: "changes",
+      revisions,
+      through: Math.max(after, this.revision()),
+    };
+  }
+
+  /** The oldest revision in this member's history. */
+  oldestRevision(): number {
+    return this.#store.history.floor + 1;
+  }
+
+  lease(id: number): Readonly<KvLease> | null {
+    return this.#store.leases.get(id) ?? null;
+  }
+
+  /** A lease's guaranteed remaining TTL; 0 if it does not exist. */
+  remainingMs(id: number): number {
+    return Math.max(
+      0,
+      (this.lease(id)?.deadlineMs ?? 0) - this.clockMs() - MAX_TICK_MS,
+    );
+  }
+
+  leaseIds(): number[] {
+    return [...this.#store.leases.keys()].sort((a, b) => a - b);
+  }
+
+  leaseCount(): number {
+    return this.#store.leases.size;
+  }
+
+  clockMs(): number {
+    return this.#store.clockMs;
+  }
+
+  revision(): number {
+    return this.#store.revision;
+  }
+
+  /** The number of keys. */
+  size(): number {
+    return this.#store.keys.size;
+  }
+
+  /** What `maxSizeBytes` limits. */
+  sizeBytes(): number {
+    return this.#store.sizeBytes;
+  }
+
+  /** A checksum of the state without its history, for comparison with other members. It reads every key. */
+  digest(): number {
+    const { revision, compacted, clockMs, leases } = this.#store;
+    let digest = [revision, compacted, clockMs].reduce(
+      digestNumber,
+      DIGEST_START,
+    );
+    for (
+      const { id, ttlMs, deadlineMs } of [...leases.values()].sort((a, b) =>
+        a.id - b.id
+      )
+    ) {
+      digest = [id, ttlMs, deadlineMs].reduce(digestNumber, digest);
+    }
+    for (const record of this.#store.records({ start: "", end: null })) {
+      const {
+        key,
+        value,
+        createRevision,
+        modRevision,
+        version,
+        lease,
+        createdAtMs,
+        updatedAtMs,
+      } = record;
+      digest = digestByteString(digestByteString(digest, key), value);
+      digest = [
+        createRevision,
+        modRevision,
+        version,
+        lease,
+        createdAtMs,
+        updatedAtMs,
+      ].reduce(digestNumber, digest);
+    }
+    return digest;
+  }
+
+  getLastAppliedIndex(): Index {
+    return this.#applied;
+  }
+
+  createSnapshot(_index: Index): Iterable<Uint8Array> {
+    const pieces = this.#store.snapshot();
+    pieces.next();
+    return pieces;
+  }
+
+  restoreFromSnapshot(index: Index): SnapshotRestore {
+    return KvStore.restore((store) => {
+      this.#store = store;
+      this.#applied = index;
+    });
+  }
+
+  applyOperation({ data }: RaftOperation, index: Index): Uint8Array {
+    invariant(index > this.#applied, "an operation is applied out of order");
+    const operation = decode(KV_OPERATION, data);
+    const result = operation
+      ? this.#apply(operation)
+      : refusal("malformed", "These bytes are no key-value operation");
+    this.#applied = index;
+    return result.type === "refused"
+      ? encodeMachineRefusal(result.reason, result.message)
+      : encodeAccepted(KV_RESULT, result);
+  }
+
+  #apply(operation: KvOperation): KvResult {
+    const next = this.revision() + 1;
+    switch (operation.type) {
+      case "put":
+        return this.#refuseSet(operation) ?? this.#refuseLeases([operation]) ??
+          this.#put(operation, next, operation.atMs);
+      case "delete":
+        return this.#delete(operation, next);
+      case "compare_and_set":
+        return this.#refuseSet(operation) ??
+          this.#compareAndSet(operation, next);
+      case "transaction":
+        return this.#transact(operation, next);
+      case "lease_grant":
+        return this.#grant(operation);
+      case "lease_renew":
+      case "lease_revoke": {
+        const lease = this.#store.leases.get(operation.id);
+        if (!lease) return refusal("invalid", LEASE_NOT_FOUND);
+        if (operation.type === "lease_renew") return this.#renew(lease);
+        this.#revoke(lease);
+        return { type: "lease", revision: this.revision(), ttlMs: 0 };
+      }
+      case "tick":
+        if (operation.fromMs === this.clockMs()) this.#tick(operation.byMs);
+        return {
+          type: "clock",
+          revision: this.revision(),
+          clockMs: this.clockMs(),
+        };
+      case "compact":
+        return this.#compact(operation.revision);
+    }
+  }
+
+  #refuseSet(
+    { key, value }: KvOperationOf<"put" | "compare_and_set">,
+  ): MachineRefusal | null {
+    if (key === "") return refusal("invalid", "A key must not be empty");
+    return value === null ? null : this.#refuseGrowth([{ key, value }]);
+  }
+
+  /** Refuses puts that would grow the store beyond its limit. */
+  #refuseGrowth(
+    puts: readonly Pick<KvRecord, "key" | "value">[],
+  ): MachineRefusal | null {
+    let added = 0;
+    for (const put of puts) {
+      const before = this.get(put.key);
+      added += recordBytes(put) - (before ? recordBytes(before) : 0);
+    }
+    const limit = this.#maxSizeBytes();
+    if (added <= 0 || this.sizeBytes() + added <= limit) return null;
+    return refusal(
+      "full",
+      `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`,
+    );
+  }
+
+  #refuseLeases(puts: readonly KvOperationOf<"put">[]): MachineRefusal | null {
+    return puts.some(({ lease }) => lease && !this.lease(lease))
+      ? refusal("invalid", LEASE_NOT_FOUND)
+      : null;
+  }
+
+  #put(
+    { key, value, lease = 0, returnPrevious }: KvOperationOf<"put">,
+    revision: number,
+    atMs = 0,
+  ): KvResult & KvStepResult {
+    const before = this.#store.put(key, value, revision, lease, atMs);
+    return { type: "put", revision, previous: returnPrevious ? before : null };
+  }
+
+  #delete(
+    operation: KvOperationOf<"delete">,
+    next: number,
+  ): KvResult & KvStepResult {
+    const records = this.#store.delete(spanOf(operation), next);
+    const previous = operation.returnPrevious
+      ? firstRecords(records, Infinity)
+      : [];
+    return {
+      type: "delete",
+      revision: this.revision(),
+      deleted: records.length,
+      previous,
+    };
+  }
+
+  #compareAndSet(
+    { key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">,
+    next: number,
+  ): KvResult {
+    const before = this.get(key);
+    const succeeded = expected.type === "value"
+      ? before?.value === expected.value
+      : (before?.modRevision ?? 0) === expected.modRevision;
+    if (succeeded && value === null) this.#store.delete(spanOfKey(key), next);
+    if (succeeded && value !== null) {
+      this.#store.put(key, value, next, before?.lease ?? 0, atMs);
+    }
+    return {
+      type: "compare_and_set",
+      revision: this.revision(),
+      succeeded,
+      current: succeeded ? null : before,
+    };
+  }
+
+  #transact(transaction: KvOperationOf<"transaction">, next: number): KvResult {
+    const { comparisons, success, failure, atMs } = transaction;
+    const store = this.#store;
+    const problem = validateTransaction(transaction);
+    if (problem) return refusal("invalid", problem);
+    const compared = comparisons.reduce(
+      (sum, range) =>
+        sum + (range.rangeEnd === "" ? 1 : store.keys.count(spanOf(range))),
+      0,
+    );
+    if (compared > MAX_COMPARED_KEYS) {
+      return refusal(
+        "invalid",
+        `A transaction compares ${MAX_COMPARED_KEYS} keys at most; name smaller ranges`,
+      );
+    }
+    const succeeded = comparisons.every((comparison) => {
+      const records = [...store.records(spanOf(comparison))];
+      return records.length === 0
+        ? holds(comparison, null)
+        : records.every((record) => holds(comparison, record));
+    });
+    const steps = succeeded ? success : failure;
+    const puts = steps.filter((step) => step.type === "put");
+    const refused = this.#refuseLeases(puts) ?? this.#refuseGrowth(puts);
+    if (refused) return refused;
+    const answers = steps.map((step): KvStepResult => {
+      if (step.type === "put") return this.#put(step, next, atMs);
+      if (step.type === "delete") return this.#delete(step, next);
+      const span = spanOf(step);
+      return {
+        type: "range",
+        revision: store.revision,
+        count: store.keys.count(span),
+        records: firstRecords(store.records(span), step.limit),
+      };
+    });
+    return {
+      type: "transaction",
+      revision: store.revision,
+      succeeded,
+      answers,
+    };
+  }
+
+  #grant({ id, ttlMs }: KvOperationOf<"lease_grant">): KvResult {
+    const { leases } = this.#store;
+    if (id === 0) return refusal("invalid", "A lease's number is from 1");
+    if (leases.has(id)) return refusal("invalid", LEASE_EXISTS);
+    if (ttlMs > MAX_LEASE_TTL_MS) {
+      return refusal("invalid", LEASE_TTL_TOO_LARGE);
+    }
+    if (leases.size >= MAX_LEASES) {
+      return refusal(
+        "full",
+        `There are ${MAX_LEASES} leases, and no more are allowed; revoke some, or put more keys on one`,
+      );
+    }
+    const lease: KvLease = { id, ttlMs, deadlineMs: 0, keys: new Set() };
+    leases.set(id, lease);
+    return this.#renew(lease);
+  }
+
+  #renew(lease: KvLease): KvResult {
+    lease.deadlineMs = this.clockMs() + lease.ttlMs + MAX_TICK_MS;
+    return { type: "lease", revision: this.revision(), ttlMs: lease.ttlMs };
+  }
+
+  /** Deletes a lease and its keys: in one revision, as in etcd, and sorted, because watchers see this order. */
+  #revoke({ id, keys }: KvLease): void {
+    this.#store.leases.delete(id);
+    const next = this.revision() + 1;
+    for (const key of [...keys].sort()) {
+      this.#store.delete(spanOfKey(key), next);
+    }
+  }
+
+  #tick(byMs: number): void {
+    const store = this.#store;
+    store.clockMs += Math.min(byMs, MAX_TICK_MS);
+    const expired = [...store.leases.values()]
+      .filter(({ deadlineMs }) => deadlineMs <= store.clockMs)
+      .sort((a, b) => a.deadlineMs - b.deadlineMs || a.id - b.id);
+    for (const lease of expired.slice(0, MAX_EXPIRED_AT_ONCE)) {
+      this.#revoke(lease);
+    }
+  }
+
+  #compact(revision: number): KvResult {
+    const store = this.#store;
+    if (revision <= store.compacted) {
+      return refusal("out_of_range", REVISION_COMPACTED);
+    }
+    if (revision > store.revision) {
+      return refusal("out_of_range", REVISION_IN_FUTURE);
+    }
+    store.compacted = revision;
+    store.history.forget(revision);
+    return { type: "compact", revision: store.revision };
+  }
+}
+
+function refusal(
+  reason: MachineRefusal["reason"],
+  message: string,
+): MachineRefusal {
+  return { type: "refused", reason, message };
+}
+
+function spanOfKey(key: ByteString): KeySpan {
+  return { start: key, end: key + "\0" };
+}
+
+function spanOf({ key, rangeEnd }: KvRange): KeySpan {
+  return rangeEnd === ""
+    ? spanOfKey(key)
+    : { start: key, end: rangeEnd === "\0" ? null : rangeEnd };
+}
+
+function isInSpan(key: ByteString, { start, end }: KeySpan): boolean {
+  return key >= start && (end === null || key < end);
+}
+
+/** As many records as fit into a result. */
+function firstRecords(records: Iterable<KvRecord>, limit: number): KvRecord[] {
+  const first: KvRecord[] = [];
+  let bytes = 0;
+  for (const record of records) {
+    if (first.length >= limit || bytes >= MAX_RESULT_BYTES) break;
+    bytes += recordBytes(record);
+    first.push(record);
+  }
+  return first;
+}
+
+/** The checks that do not need the store. Returns etcd's error text, or null. */
+function validateTransaction(
+  { comparisons, success, failure }: KvOperationOf<"transaction">,
+): string | null {
+  const lists = [comparisons, success, failure];
+  if (lists.some(({ length }) => length > MAX_TRANSACTION_STEPS)) {
+    return TOO_MANY_STEPS;
+  }
+  if (
+    lists.flat().some((one) =>
+      one.key === "" && !("rangeEnd" in one && one.rangeEnd)
+    )
+  ) return KEY_MISSING;
+  return [success, failure].some(changesTwice) ? KEY_TWICE : null;
+}
+
+/** Whether the steps put a key twice, or both put and delete it. One revision allows neither. */
+function changesTwice(steps: readonly KvStep[]): boolean {
+  const keys = steps.flatMap((step) => step.type === "put" ? [step.key] : []);
+  return new Set(keys).size < keys.length ||
+    steps.some((step) =>
+      step.type === "delete" && keys.some((key) => isInSpan(key, spanOf(step)))
+    );
+}
+
+function holds(
+  { relation, operand }: KvComparison,
+  record: KvRecord | null,
+): boolean {
+  const [left, right] = operand.type === "value"
+    ? [record?.value, operand.value]
+    : [record?.[COMPARED_FIELDS[operand.type]] ?? 0, operand.number];
+  if (left === undefined) return false;
   return {
-    next: () => {
-      if (isEnd) return null;
-      return head.shift() ?? recordsPiece();
-    },
-    release: () => {
-      state.beforeChange = null;
-    },
-  };
-}
-
-/**
- * Starts restoring a snapshot.
- *
- * @param done Gets the state once it is complete.
- * @returns The receiver of the pieces.
- */
-function restoreKvState(
-  done: (state: KvState) => void,
-): SnapshotRestore {
-  const state = createKvState();
-  let count = -1;
-  let last: ByteString = "";
-
-  function takeHeader(data: Uint8Array): void {
-    const reader = createVarintReader(data);
-    readByte(reader);
-    const format = readByte(reader);
-    state.revision = readVarint(reader);
-    count = readVarint(reader);
-    state.compacted = readVarint(reader);
-    state.leases.clockMs = readVarint(reader);
-    if (format !== FORMAT || !isFullyRead(reader)) {
-      throw badSnapshotError("its header is not that of a key-value store");
-    }
-  }
-
-  function takeLeases(data: Uint8Array): void {
-    const reader = createVarintReader(data);
-    readByte(reader);
-    while (!reader.failed && reader.at < data.length) {
-      const id = readVarint(reader);
-      const ttlMs = readVarint(reader);
-      const deadlineMs = readVarint(reader);
-      restoreLease(state.leases, { id, ttlMs, deadlineMs });
-    }
-    if (reader.failed) throw badSnapshotError("a piece of leases is damaged");
-  }
-
-  function takeRecords(data: Uint8Array): void {
-    const reader = createVarintReader(data);
-    readByte(reader);
-    while (!reader.failed && reader.at < data.length) {
-      const record = readKvRecord(reader, "timed");
-      if (reader.failed || record.key <= last) {
-        throw badSnapshotError("a piece is damaged or out of order");
-      }
-      last = record.key;
-      putRecord(state, record, null);
-      if (!moveKeyToLease(state.leases, record.key, 0, record.lease)) {
-        throw badSnapshotError("a key has a lease that is not there");
-      }
-    }
-  }
-
-  return {
-    piece: (data) => {
-      if (count === -1 && data[0] === HEADER) takeHeader(data);
-      else if (count !== -1 && data[0] === LEASES) takeLeases(data);
-      else if (count !== -1 && data[0] === RECORDS) takeRecords(data);
-      else {throw badSnapshotError(
-          "a piece has an unexpected type for a key-value store",
-        );}
-    },
-    done: () => {
-      state.history = createKvHistory(state.revision);
-      if (count !== state.keys.size()) {
-        throw badSnapshotError(`it has ${state.keys.size()} of ${count} keys`);
-      }
-      done(state);
-    },
-  };
-}
-
-function headerPiece(
-  { revision, keys, compacted, leases }: KvState,
-): Uint8Array {
-  const writer = createVarintWriter(32);
-  writeByte(writer, HEADER);
-  writeByte(writer, FORMAT);
-  writeVarint(writer, revision);
-  writeVarint(writer, keys.size());
-  writeVarint(writer, compacted);
-  writeVarint(writer, leases.clockMs);
-  return finishWriter(writer);
-}
-
-/** Encodes all leases at once, because there are few. */
-function leasePieces({ byId }: KvLeases): Uint8Array[] {
-  const leases = [...byId.values()];
-  const pieces: Uint8Array[] = [];
-  for (let at = 0; at < leases.length; at += LEASES_PER_PIECE) {
-    const writer = createVarintWriter(LEASES_PER_PIECE);
-    writeByte(writer, LEASES);
-    for (const lease of leases.slice(at, at + LEASES_PER_PIECE)) {
-      writeVarint(writer, lease.id);
-      writeVarint(writer, lease.ttlMs);
-      writeVarint(writer, lease.deadlineMs);
-    }
-    pieces.push(finishWriter(writer));
-  }
-  return pieces;
+    equal: left === right,
+    not_equal: left !== right,
+    greater: left > right,
+    less: left < right,
+  }[relation];
 }

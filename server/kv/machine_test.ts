@@ -10,17 +10,17 @@ import {
 } from "../../tests/kits/raft/machines/kv_model_kit.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import {
+  decodeKvResult,
   encodeKvOperation,
-  type KvCompareAndSet,
   type KvComparison,
   type KvOperation,
-  type KvPut,
+  type KvOperationOf,
   type KvRange,
+  type KvRecord,
+  type KvResult,
   type KvStep,
-  type KvTransaction,
   prefixRange,
 } from "./operation.ts";
-import { decodeKvResult, type KvRecord, type KvResult } from "./result.ts";
 
 function apply(machine: KvMachine, operation: KvOperation): KvResult {
   const data = encodeKvOperation(operation);
@@ -194,7 +194,7 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
     ["a piece twice", [header, first, first], "out of order"],
     ["swapped pieces", [header, second, first], "out of order"],
     ["a cut piece", [header, first.slice(0, -1)], "damaged"],
-    ["another format", [new Uint8Array([1, 9, 0, 0, 0, 0])], "header"],
+    ["another format", [new Uint8Array([0, 9, 0, 0, 0, 0, 0])], "header"],
   ];
   for (const [name, damaged, message] of cases) {
     const machine = createKvMachine();
@@ -220,10 +220,10 @@ Deno.test("applyOperation() answers nonsense with a refusal and changes nothing"
   const cases: [string, Uint8Array][] = [
     ["no bytes", new Uint8Array()],
     ["an unknown operation", new Uint8Array([99, 0, 1, 97, 0])],
-    ["unknown flags", new Uint8Array([1, 128, 1, 97, 0])],
+    ["an invalid boolean", new Uint8Array([1, 1, 97, 0, 128])],
     ["a cut operation", put1.slice(0, -1)],
     ["something behind it", new Uint8Array([...put1, 0])],
-    ["a length beyond the end", new Uint8Array([1, 0, 200, 1, 97])],
+    ["a length beyond the end", new Uint8Array([0, 200, 1, 97])],
     ["an endless number", new Uint8Array([1, 0, ...Array(12).fill(0xff)])],
   ];
   const machine = createKvMachine();
@@ -369,7 +369,7 @@ Deno.test("a record says when it was made and when it was last set, whatever set
   const machine = createKvMachine();
   let atMs = 1_800_000_000_000;
   const timesAfter = (
-    operation: KvPut | KvCompareAndSet | KvTransaction,
+    operation: KvOperationOf<"put" | "compare_and_set" | "transaction">,
   ): (number | undefined)[] => {
     atMs += 1000;
     apply(machine, { ...operation, atMs });

@@ -26,13 +26,15 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { etcdProblem, isEtcdError } from "./etcd_body.ts";
 import type { LogEntry } from "./log_machine.ts";
 import {
+  decodeKvResult,
   encodeKvOperation,
   type KvExpectation,
   type KvOperation,
   type KvRange,
+  type KvRecord,
+  type KvResult,
   prefixRange,
 } from "./operation.ts";
-import { decodeKvResult, type KvRecord, type KvResult } from "./result.ts";
 import {
   KV_DELETE_RESPONSE,
   KV_GET_RESPONSE,

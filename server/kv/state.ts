@@ -14,9 +14,8 @@ import {
   encodeLogOperation,
   type LogMachine,
 } from "./log_machine.ts";
-import { createKvMachine, type KvMachine } from "./machine.ts";
+import { createKvMachine, type KvMachine, MAX_TICK_MS } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
-import { MAX_TICK_MS } from "./store.ts";
 
 /** The `kv_quota` of a cluster that has no configuration yet. */
 const DEFAULT_QUOTA_BYTES = 64 << 20;

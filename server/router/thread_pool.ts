@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { THREAD_NAME, threadModuleUrl } from "../platform/os/thread_module.ts";
+import { threadModuleUrl } from "../platform/os/thread_module.ts";
 import { Libc } from "./loop/libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
@@ -135,10 +135,13 @@ export class ThreadPool {
       wakeFd,
       handFd,
     };
-    const worker = new Worker(threadModuleUrl(), {
-      type: "module",
-      name: THREAD_NAME,
-    });
+    const worker = new Worker(
+      threadModuleUrl(new URL("./loop/worker.ts", import.meta.url)),
+      {
+        type: "module",
+        name: THREAD_NAME,
+      },
+    );
     const ready = Promise.withResolvers<ListeningPorts>();
     const ended = Promise.withResolvers<string | null>();
     let isOver = false;

@@ -1,5 +1,9 @@
-import { encodeKvOperation, type KvOperation } from "../kv/operation.ts";
-import { decodeKvResult, type KvResult } from "../kv/result.ts";
+import {
+  decodeKvResult,
+  encodeKvOperation,
+  type KvOperation,
+  type KvResult,
+} from "../kv/operation.ts";
 import {
   appendToLog,
   KV,

@@ -255,18 +255,17 @@ async function startPeer(nodeId: number, { peers }: LocalNode): Promise<Peer> {
   };
 }
 
-/** Wraps a server so that membership requests are parsed but then refused. */
+/** Changes a server so that membership requests are parsed but then refused. */
 function steady(raft: RaftServer): RaftServer {
   const refuse = (): Promise<never> =>
     Promise.reject(new RaftError("membership", "It stays alone"));
-  return {
-    ...raft,
+  return Object.assign(raft, {
     addMember: refuse,
     removeMember: refuse,
     moveMember: refuse,
     promoteMember: refuse,
     transferLeadership: refuse,
-  };
+  });
 }
 
 const AUTHENTICATOR = new Authenticator({

@@ -4,21 +4,19 @@ import { fileURLToPath } from "node:url";
 const OWN_URL = import.meta.url;
 const IS_SOURCE = OWN_URL.endsWith(".ts");
 
-/** The module that a router thread runs. In a single-file bundle this is the bundle itself. */
-const PROGRAM = IS_SOURCE
-  ? new URL("../../router/loop/worker.ts", OWN_URL).href
-  : OWN_URL;
-/** The directory that contains all imports of that module. */
+/** The directory that contains all of the program's modules. */
 const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 
-/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
-export const THREAD_NAME = "pgraft_router";
+/** Where this process can read that directory. */
+let readableRoot = PROGRAM_ROOT;
 
-let readableUrl = PROGRAM;
+function readableUrlOf(url: string): string {
+  return readableRoot + url.slice(PROGRAM_ROOT.length);
+}
 
-/** Returns the URL of the module that router threads run. */
-export function threadModuleUrl(): string {
-  return readableUrl;
+/** The URL by which a thread loads a source file. In a single-file bundle it runs the bundle itself. */
+export function threadModuleUrl(source: URL): string {
+  return readableUrlOf(IS_SOURCE ? source.href : OWN_URL);
 }
 
 /**
@@ -31,17 +29,14 @@ export function keepThreadModuleReadable(): () => void {
   if (Deno.build.standalone || !OWN_URL.startsWith("file:")) return () => {};
   const directory = openSync(fileURLToPath(PROGRAM_ROOT), "r");
   return () => {
-    if (canRead(PROGRAM)) return closeSync(directory);
-    const path = PROGRAM.slice(PROGRAM_ROOT.length);
-    const url = `file:///proc/self/fd/${directory}/${path}`;
-    if (!canRead(url)) {
-      throw new Error(
-        `The user as which pgraft runs can't read its program, ${
-          fileURLToPath(PROGRAM)
-        }: chmod -R a+rX the program's directory`,
-      );
-    }
-    readableUrl = url;
+    if (canRead(OWN_URL)) return closeSync(directory);
+    readableRoot = `file:///proc/self/fd/${directory}/`;
+    if (canRead(readableUrlOf(OWN_URL))) return;
+    throw new Error(
+      `The user as which pgraft runs can't read its program, ${
+        fileURLToPath(OWN_URL)
+      }: chmod -R a+rX the program's directory`,
+    );
   };
 }
 
@@ -53,3 +48,5 @@ function canRead(url: string): boolean {
     return false;
   }
 }
+/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
+export const THREAD_NAME = "pgraft_router";

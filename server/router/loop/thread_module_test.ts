@@ -11,7 +11,7 @@ import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server
 const find = keepThreadModuleReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();
-const thread = new Worker(threadModuleUrl(), { type: "module", name: THREAD_NAME });
+const thread = new Worker(threadModuleUrl(new URL("./server/router/loop/worker.ts", import.meta.url)), { type: "module", name: THREAD_NAME });
 thread.onmessage = ({ data }) => {
   console.log(data.kind);
   Deno.exit(0);

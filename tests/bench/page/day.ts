@@ -2,7 +2,7 @@ import { present } from "../../../base/mod.ts";
 import type { OverviewJson } from "../../../server/health/schemas.ts";
 import { pageDocument, pageFile } from "../../../server/page/routes.ts";
 import { freePort } from "../../kits/base/ports.ts";
-import type { Browser, BrowserTab } from "../../kits/browser/mod.ts";
+import type { Browser, BrowserTab } from "../../kits/browser/browser.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { formatFigure } from "../measure/figures.ts";
@@ -65,10 +65,8 @@ async function memoryOf({ tools }: BrowserTab): Promise<string> {
   for (let times = 0; times < 3; times++) {
     await tools.send("HeapProfiler.collectGarbage");
   }
-  const heap = await tools.send<
-    { usedSize: number; embedderHeapUsedSize: number }
-  >("Runtime.getHeapUsage");
-  const dom = await tools.send<{ nodes: number; jsEventListeners: number }>(
+  const heap = await tools.send("Runtime.getHeapUsage");
+  const dom = await tools.send(
     "Memory.getDOMCounters",
   );
   return `JavaScript ${
@@ -108,8 +106,7 @@ export async function measureDay(
     });
   });
   const tab = await browser.openTab();
-  // DevTools would keep every response.
-  await tab.tools.send("Network.disable");
+
   await tab.goTo(`http://127.0.0.1:${server.addr.port}/#token=any`);
   const lines = [
     `a day with a failover every ${recorded.length * LINE_MS / 1000} s:`,

@@ -6,7 +6,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { pause, present, systemClock } from "../../../base/mod.ts";
-import { type Browser, startBrowser } from "../../kits/browser/mod.ts";
+import { type Browser, startBrowser } from "../../kits/browser/browser.ts";
 import { openPageOf } from "../../kits/browser/page_kit.ts";
 import {
   type PgCluster,

@@ -12,14 +12,8 @@ import {
   type RaftOperation,
   type StoredLog,
 } from "../../../raft/mod.ts";
-import {
-  createDriver,
-  type Driver,
-  enqueueInput,
-  runDriver,
-} from "../../../raft/node/driver.ts";
+import { Driver } from "../../../raft/node/driver.ts";
 import type { DriverDisk } from "../../../raft/node/mod.ts";
-import { addProposal } from "../../../raft/node/proposals.ts";
 
 const SIZE = 3;
 const LEADER: NodeId = 1;
@@ -49,7 +43,7 @@ export function createGroup(): BenchGroup {
     group.drivers.set(id, createNode(group, id, first));
   }
   const leader = present(group.drivers.get(LEADER), "node 1");
-  enqueueInput(leader, { kind: "campaign" });
+  leader.enqueue({ kind: "campaign" });
   settle(group);
   if (leader.core.role !== "leader") throw new Error("Node 1 does not lead");
   return group;
@@ -79,29 +73,28 @@ function createNode(group: BenchGroup, id: NodeId, first: Entry): Driver {
     baseTerm: 0,
     entries: [first],
   };
-  const driver: Driver = createDriver({
-    stored,
-    options: DEFAULT_CORE_OPTIONS,
-    policy: { distanceEntries: 0, minLogBytes: 0, readBytes: 1 << 20 },
-    ports: {
-      disk: memoryDisk(group),
-      machine: createCounterMachine(),
-      random: seededRandom(id),
-      observer: {},
-      nowMs: () => group.nowMs,
-      send: (message) => {
-        const receiver = present(group.drivers.get(message.to), "a receiver");
-        enqueueInput(receiver, { kind: "message", message });
-      },
-      probe: () => {},
-      afterSending: (run) => run(),
-      setPeers: () => {},
-      wake: () => void group.awake.add(driver),
-      fail: (error) => {
-        throw error;
-      },
-      changed: () => {},
+  const driver: Driver = new Driver(stored, DEFAULT_CORE_OPTIONS, {
+    distanceEntries: 0,
+    minLogBytes: 0,
+    readBytes: 1 << 20,
+  }, {
+    disk: memoryDisk(group),
+    machine: createCounterMachine(),
+    random: seededRandom(id),
+    observer: {},
+    nowMs: () => group.nowMs,
+    send: (message) => {
+      const receiver = present(group.drivers.get(message.to), "a receiver");
+      receiver.enqueue({ kind: "message", message });
     },
+    probe: () => {},
+    afterSending: (run) => run(),
+    setPeers: () => {},
+    wake: () => void group.awake.add(driver),
+    fail: (error) => {
+      throw error;
+    },
+    changed: () => {},
   });
   return driver;
 }
@@ -126,7 +119,7 @@ function settle({ awake, answers }: BenchGroup): void {
     for (const answer of answers.splice(0)) answer();
     const turn = [...awake];
     awake.clear();
-    for (const driver of turn) runDriver(driver);
+    for (const driver of turn) driver.run();
   }
 }
 
@@ -143,14 +136,13 @@ const OPERATION: RaftOperation = {
  * @param size The number of proposals in the batch.
  */
 export function proposeBatch(group: BenchGroup, size: number): void {
-  const { proposals, ports } = present(group.drivers.get(LEADER), "node 1");
+  const { proposals } = present(group.drivers.get(LEADER), "node 1");
   let applied = 0;
   for (let at = 0; at < size; at++) {
-    addProposal(proposals, ports, OPERATION, Infinity, (outcome) => {
-      if (outcome.kind === "applied") applied += 1;
+    proposals.add(OPERATION, Infinity, (outcome) => {
+      if ("result" in outcome) applied += 1;
     });
   }
-  ports.wake();
   settle(group);
   group.nowMs += BATCH_MS;
   if (applied !== size) throw new Error(`${applied} of ${size} were applied`);
@@ -160,7 +152,7 @@ export function proposeBatch(group: BenchGroup, size: number): void {
 export function drainBenchGroup(group: BenchGroup): boolean {
   const { drivers } = group;
   group.nowMs += DEFAULT_CORE_OPTIONS.heartbeatIntervalMs;
-  for (const { ports } of drivers.values()) ports.wake();
+  for (const driver of drivers.values()) group.awake.add(driver);
   settle(group);
   const applied = [...drivers.values()].map(({ applier }) => applier.applied);
   return new Set(applied).size === 1;

@@ -5,7 +5,7 @@ import {
   type Entry,
   type StoredLog,
 } from "../../../raft/mod.ts";
-import { createDriver, runDriver } from "../../../raft/node/driver.ts";
+import { Driver } from "../../../raft/node/driver.ts";
 import {
   type DriverDisk,
   encodeOpenSession,
@@ -74,30 +74,29 @@ export async function measureRecovery(
 
 function applyAll(stored: StoredLog, entries: number): void {
   const turn = { wanted: true };
-  const driver = createDriver({
-    stored,
-    options: DEFAULT_CORE_OPTIONS,
-    policy: { distanceEntries: 0, minLogBytes: 0, readBytes: 1 << 20 },
-    ports: {
-      disk: IDLE_DISK,
-      machine: createKvMachine(),
-      random: seededRandom(1),
-      observer: {},
-      nowMs: () => 0,
-      send: () => {},
-      probe: () => {},
-      afterSending: (run) => run(),
-      setPeers: () => {},
-      wake: () => turn.wanted = true,
-      fail: (error) => {
-        throw error;
-      },
-      changed: () => {},
+  const driver = new Driver(stored, DEFAULT_CORE_OPTIONS, {
+    distanceEntries: 0,
+    minLogBytes: 0,
+    readBytes: 1 << 20,
+  }, {
+    disk: IDLE_DISK,
+    machine: createKvMachine(),
+    random: seededRandom(1),
+    observer: {},
+    nowMs: () => 0,
+    send: () => {},
+    probe: () => {},
+    afterSending: (run) => run(),
+    setPeers: () => {},
+    wake: () => turn.wanted = true,
+    fail: (error) => {
+      throw error;
     },
+    changed: () => {},
   });
   while (turn.wanted) {
     turn.wanted = false;
-    runDriver(driver);
+    driver.run();
   }
   if (driver.applier.applied !== entries) {
     throw new Error(`${driver.applier.applied} of ${entries} were applied`);

@@ -1,8 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
 import type { PgNode } from "../postgres/mod.ts";
-import type { Browser } from "./browser.ts";
-import type { BrowserTab, ScreenOptions } from "./tab.ts";
+import type { Browser, BrowserTab, ScreenOptions } from "./browser.ts";
 
 /** A laptop's screen. */
 export const LAPTOP: ScreenOptions = {

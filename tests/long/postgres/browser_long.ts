@@ -10,7 +10,7 @@ import {
   type Browser,
   type BrowserTab,
   startBrowser,
-} from "../../kits/browser/mod.ts";
+} from "../../kits/browser/browser.ts";
 import {
   closeDialog,
   confirmPlan,

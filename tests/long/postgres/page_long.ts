@@ -12,7 +12,7 @@ import {
   type BrowserTab,
   hasChromium,
   startBrowser,
-} from "../../kits/browser/mod.ts";
+} from "../../kits/browser/browser.ts";
 import {
   closeDialog,
   LAPTOP,

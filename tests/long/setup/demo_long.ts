@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { hasChromium, startBrowser } from "../../kits/browser/mod.ts";
+import { hasChromium, startBrowser } from "../../kits/browser/browser.ts";
 import { scriptComplaints } from "../../kits/browser/page_kit.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import {

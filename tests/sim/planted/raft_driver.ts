@@ -8,10 +8,9 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "duplicate on retry",
     edits: [
       {
-        file: "raft/node/applier.ts",
-        old: `const result = admission.kind === "duplicate"`,
-        new:
-          `const result = admission.kind === "duplicate" && admission.result === null`,
+        file: "raft/node/sessions.ts",
+        old: "results.get(id.sequence) ?? apply()",
+        new: "apply()",
       },
     ],
     seeds: 20,
@@ -24,8 +23,8 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/sessions.ts",
-        old: "if (id.sequence < session.ackedBelow) {",
-        new: "if (id.sequence < 0) {",
+        old: "if (id.sequence < session.ackedBelow)",
+        new: "if (id.sequence < 0)",
       },
     ],
     seeds: 200,
@@ -36,7 +35,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     standsFor: "refused proposal told as certain",
     edits: [
       {
-        file: "raft/node/proposals.ts",
+        file: "raft/node/requests.ts",
         old: "waiter.open &= ~(1 << attempt);",
         new: "waiter.open = 0;",
       },
@@ -50,12 +49,8 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/driver.ts",
-        old: `    if (error) {
-      ports.fail(error);
-      return;
-    }
-    persister.queue.shift();`,
-        new: "    persister.queue.shift();",
+        old: "if (error) return this.fail(error);",
+        new: "",
       },
     ],
     seeds: 20,

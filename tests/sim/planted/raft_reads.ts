@@ -40,11 +40,11 @@ export const READ_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/driver.ts",
-        old: "createReads(1 + randomBelow(ports.random, 0x7fffffff))",
-        new: "createReads(1)",
+        old: "1 + randomBelow(ports.random, 0x7fffffff)",
+        new: "1",
       },
     ],
-    seeds: 1000,
+    seeds: 1500,
   },
   {
     name: "read_before_apply",
@@ -53,8 +53,8 @@ export const READ_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/driver.ts",
-        old: "answerReads(reads, applier.restoring ? 0 : applier.applied);",
-        new: "answerReads(reads, Infinity);",
+        old: "applier.restoring ? 0 : applier.applied",
+        new: "Infinity",
       },
     ],
     seeds: 20,

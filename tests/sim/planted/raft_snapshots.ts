@@ -32,9 +32,9 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     standsFor: "sessions are part of the replicated state (dissertation §6.3)",
     edits: [
       {
-        file: "raft/node/snapshots.ts",
-        old: "snapshotSessions(applier.sessions)",
-        new: "snapshotSessions({ sessions: new Map() })",
+        file: "raft/node/applier.ts",
+        old: "this.sessions.snapshot()",
+        new: "new Sessions().snapshot()",
       },
     ],
     seeds: 20,
@@ -120,9 +120,8 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/applier.ts",
-        old:
-          "if (applier.restoring || applier.applied >= core.commit) return false;",
-        new: "if (applier.applied >= core.commit) return false;",
+        old: "this.restoring || this.applied >= commit",
+        new: "this.applied >= commit",
       },
     ],
     seeds: 20,
@@ -135,16 +134,13 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/driver.ts",
-        old: "    if (keepLog) return finish();",
-        new: `    finish();
-    if (keepLog) return;`,
+        old: "if (command.keepLog) return done();",
+        new: "done();\nif (command.keepLog) return;",
       },
       {
         file: "raft/node/driver.ts",
-        old:
-          `persister.queue.push({ kind: "reset", index, term, done: finish });`,
-        new:
-          `persister.queue.push({ kind: "reset", index, term, done: () => {} });`,
+        old: 'kind: "reset", index, term, done',
+        new: 'kind: "reset", index, term',
       },
     ],
     seeds: 20,

@@ -1,5 +1,3 @@
-import { addProposal } from "../../../raft/node/proposals.ts";
-import { addRead } from "../../../raft/node/reads.ts";
 import { Violation } from "./checks.ts";
 import type { SimOperation } from "./machine.ts";
 import type { SimCluster, SimNode } from "./node.ts";
@@ -162,9 +160,8 @@ function get(
   if (!driver) return;
   const key = pickRandom(world, KEYS) ?? "a";
   const call = invoke(world, clients, key, { kind: "get" });
-  const nowMs = driver.ports.nowMs();
   const committed = cluster.checks.committed.length;
-  addRead(driver.reads, nowMs, nowMs + CALL_TIMEOUT_MS, (error) => {
+  driver.reads.add(CALL_TIMEOUT_MS, (error) => {
     if (error) call.refused = true;
     else {
       checkRead(node, driver.applier.applied, committed);
@@ -172,7 +169,6 @@ function get(
     }
     next();
   });
-  driver.ports.wake();
 }
 
 /** The interval and duration of background reads. */
@@ -196,11 +192,9 @@ function sendBackgroundRead(cluster: SimCluster, node: SimNode): void {
   const { driver } = node;
   if (!driver || node.frozenUntilMs > cluster.world.nowMs) return;
   const committed = cluster.checks.committed.length;
-  const nowMs = driver.ports.nowMs();
-  addRead(driver.reads, nowMs, nowMs + CALL_TIMEOUT_MS, (error) => {
+  driver.reads.add(CALL_TIMEOUT_MS, (error) => {
     if (!error) checkRead(node, driver.applier.applied, committed);
   });
-  driver.ports.wake();
 }
 
 /** A read must reflect all entries that were committed when it began, whichever keys they changed. */
@@ -245,18 +239,11 @@ function propose(
   const { driver } = node;
   if (!driver) return;
   const data = new TextEncoder().encode(JSON.stringify(operation));
-  addProposal(
-    driver.proposals,
-    driver.ports,
-    { kind: "custom", data },
-    CALL_TIMEOUT_MS,
-    (outcome) => {
-      if (outcome.kind === "applied") return done(outcome.result[0] ?? 0);
-      const { code } = outcome.error;
-      const certain = code === "busy" || code === "no_quorum" ||
-        code === "too_large";
-      done(certain ? "refused" : "unknown");
-    },
-  );
-  driver.ports.wake();
+  driver.proposals.add({ kind: "custom", data }, CALL_TIMEOUT_MS, (outcome) => {
+    if ("result" in outcome) return done(outcome.result[0] ?? 0);
+    const { code } = outcome;
+    const certain = code === "busy" || code === "no_quorum" ||
+      code === "too_large";
+    done(certain ? "refused" : "unknown");
+  });
 }

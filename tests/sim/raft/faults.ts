@@ -7,7 +7,6 @@ import {
   type NodeId,
   votersOf,
 } from "../../../raft/mod.ts";
-import { enqueueInput, snapshotNow } from "../../../raft/node/driver.ts";
 import { startBackgroundReads } from "./clients.ts";
 import { createDisk } from "./disk.ts";
 import {
@@ -328,12 +327,12 @@ function transfer(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const leader = findSimLeader(cluster);
   const target = chance(cluster.world, 0.3) ? 0 : pickSimNode(nemesis)?.id ?? 0;
-  if (leader?.driver) enqueueInput(leader.driver, { kind: "transfer", target });
+  if (leader?.driver) leader.driver.enqueue({ kind: "transfer", target });
 }
 
 function campaign(nemesis: Nemesis): void {
   const node = pickSimNode(nemesis);
-  if (node?.driver) enqueueInput(node.driver, { kind: "campaign" });
+  if (node?.driver) node.driver.enqueue({ kind: "campaign" });
 }
 
 function changeMembers(nemesis: Nemesis): void {
@@ -353,7 +352,7 @@ function changeMember(nemesis: Nemesis, id: NodeId): void {
     (nemesis.wiped.size > 0 ? null : changeOf(cluster, configuration, id));
   if (!change) return;
   traceLine(world, () => `change ${JSON.stringify(change)}`);
-  enqueueInput(leader.driver, {
+  leader.driver.enqueue({
     kind: "change",
     requestId: 0,
     change,
@@ -409,5 +408,6 @@ function additionOf(cluster: SimCluster, id: NodeId): ConfigurationChange {
 
 function takeSnapshot(nemesis: Nemesis): void {
   const node = pickSimNode(nemesis);
-  if (node?.driver && !node.driver.stopped) snapshotNow(node.driver);
+  const driver = node?.driver;
+  driver?.guard(() => driver.snapshots.take());
 }

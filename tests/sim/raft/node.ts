@@ -6,13 +6,8 @@ import {
   type NodeId,
   votersOf,
 } from "../../../raft/mod.ts";
-import {
-  createDriver,
-  type Driver,
-  enqueueInput,
-  runDriver,
-  wakeAtMs,
-} from "../../../raft/node/driver.ts";
+import { Driver } from "../../../raft/node/driver.ts";
+import type { DriverPorts } from "../../../raft/node/mod.ts";
 import {
   checkApply,
   checkCounters,
@@ -114,16 +109,11 @@ export function startSimNode(cluster: SimCluster, node: SimNode): void {
   node.wakeAtMs = Infinity;
   node.leaderRecord = createLeaderRecord();
   const stored = openDisk(node.disk);
-  const driver = createDriver({
-    stored,
-    options: cluster.options,
-    policy: {
-      distanceEntries: cluster.snapshotDistance,
-      minLogBytes: 0,
-      readBytes: 4096,
-    },
-    ports: portsOf(cluster, node),
-  });
+  const driver = new Driver(stored, cluster.options, {
+    distanceEntries: cluster.snapshotDistance,
+    minLogBytes: 0,
+    readBytes: 4096,
+  }, portsOf(cluster, node));
   node.driver = driver;
   noteStart(checks, driver.core, stored.snapshot?.index ?? 0);
   traceLine(world, () => `${node.id} starts`);
@@ -132,7 +122,7 @@ export function startSimNode(cluster: SimCluster, node: SimNode): void {
     const { generation } = other;
     schedule(world, randomBetween(world, 0.2, 3), () => {
       if (other.driver && other.generation === generation) {
-        enqueueInput(other.driver, { kind: "peer_present", peer: node.id });
+        other.driver.enqueue({ kind: "peer_present", peer: node.id });
       }
     });
   }
@@ -142,7 +132,7 @@ export function startSimNode(cluster: SimCluster, node: SimNode): void {
 function portsOf(
   cluster: SimCluster,
   node: SimNode,
-): Parameters<typeof createDriver>[0]["ports"] {
+): DriverPorts {
   const { world, network, checks } = cluster;
   const { generation } = node;
   return {
@@ -225,7 +215,7 @@ function pumpNode(cluster: SimCluster, node: SimNode): void {
     node.leaderRecord.heardAtMs.set(each.message.from, cluster.world.nowMs);
   }
   const wasLeader = driver.core.role === "leader";
-  runDriver(driver);
+  driver.run();
   if (driver.stopped) return;
   checkPumped(cluster, node, driver);
   scheduleWake(cluster, node, driver);
@@ -251,7 +241,7 @@ function scheduleWake(
   node: SimNode,
   driver: Driver,
 ): void {
-  const atMs = wakeAtMs(driver) / node.clockRate;
+  const atMs = driver.wakeAtMs / node.clockRate;
   const { world } = cluster;
   if (node.wakeAtMs <= atMs && node.wakeAtMs > world.nowMs) return;
   node.wakeAtMs = atMs;
@@ -269,7 +259,7 @@ function scheduleWake(
 export function deliverSimMessage(cluster: SimCluster, message: Message): void {
   const node = cluster.nodes.get(message.to);
   if (!node?.driver || node.driver.stopped) return;
-  enqueueInput(node.driver, { kind: "message", message });
+  node.driver.enqueue({ kind: "message", message });
 }
 
 /** Crashes a node's process. Peers with a working link notice the broken stream. */
@@ -300,7 +290,7 @@ export function probeSimPeer(
     const gone = open &&
       (network.refusing.has(peer) || !cluster.nodes.get(peer)?.driver);
     if (!node.driver || node.generation !== generation) return;
-    enqueueInput(node.driver, {
+    node.driver.enqueue({
       kind: gone ? "peer_gone" : "peer_present",
       peer,
     });

@@ -7,8 +7,8 @@ import {
   encodeConfiguration,
   type Member,
   memberOf,
+  RaftError,
 } from "../../../raft/mod.ts";
-import { addProposal } from "../../../raft/node/proposals.ts";
 import { checkCalls } from "./check_calls.ts";
 import { checkLogsMatch, createRaftChecks, Violation } from "./checks.ts";
 import { type RaftSimClients, startRaftSimClients } from "./clients.ts";
@@ -179,16 +179,13 @@ function recover(cluster: SimCluster, clients: RaftSimClients): void {
       clients.running = false;
       proof.state = "asked";
       const data = new TextEncoder().encode('{"kind":"mark","mark":0}');
-      addProposal(
-        driver.proposals,
-        driver.ports,
+      driver.proposals.add(
         { kind: "custom", data },
         options.electionTimeoutMs * 5,
         (outcome) => {
-          proof.state = outcome.kind === "applied" ? "done" : "none";
+          proof.state = outcome instanceof RaftError ? "none" : "done";
         },
       );
-      driver.ports.wake();
     }
     for (const each of cluster.nodes.values()) reviveSimNode(cluster, each);
     if (proof.state === "done" && agree(cluster)) return;

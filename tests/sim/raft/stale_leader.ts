@@ -1,5 +1,4 @@
 import { lastIndex } from "../../../raft/mod.ts";
-import { enqueueInput } from "../../../raft/node/driver.ts";
 import { startBackgroundReads } from "./clients.ts";
 import {
   findSimLeader,
@@ -166,11 +165,11 @@ function campaignRepeatedly(nemesis: Nemesis, successor: SimNode): void {
 
 function handOver(leader: SimNode, successor: SimNode): void {
   if (!leader.driver) return;
-  enqueueInput(leader.driver, { kind: "transfer", target: successor.id });
+  leader.driver.enqueue({ kind: "transfer", target: successor.id });
 }
 
 function campaign({ driver }: SimNode): void {
   if (driver && driver.core.leaderId === 0) {
-    enqueueInput(driver, { kind: "campaign" });
+    driver.enqueue({ kind: "campaign" });
   }
 }

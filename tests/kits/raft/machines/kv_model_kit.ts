@@ -3,13 +3,11 @@ import type {
   KvComparison,
   KvOperation,
   KvRange,
-  KvStep,
-} from "../../../../server/kv/operation.ts";
-import type {
   KvRecord,
   KvResult,
+  KvStep,
   KvStepResult,
-} from "../../../../server/kv/result.ts";
+} from "../../../../server/kv/operation.ts";
 
 /** A minimal reference model of the key-value store. */
 export interface ReferenceKv {

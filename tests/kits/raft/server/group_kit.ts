@@ -20,8 +20,10 @@ import {
   createKvMachine,
   type KvMachine,
 } from "../../../../server/kv/machine.ts";
-import { encodeKvOperation } from "../../../../server/kv/operation.ts";
-import { decodeKvResult } from "../../../../server/kv/result.ts";
+import {
+  decodeKvResult,
+  encodeKvOperation,
+} from "../../../../server/kv/operation.ts";
 
 /** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;

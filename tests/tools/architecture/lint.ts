@@ -1,0 +1,420 @@
+/**
+ * The rules of the house, as a plugin of `deno lint`. Import cycles need the whole graph: see `cycles_test.ts`.
+ *
+ * @module
+ */
+import { posix } from "node:path";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+
+type Node = Deno.lint.Node;
+type Report = (node: Node, message: string) => void;
+
+/** What each top-level folder may import. A folder that is not listed may not exist. */
+const ARROWS: Readonly<Record<string, readonly string[]>> = {
+  "main.ts": ["cli"],
+  cli: ["server", "pg", "base"],
+  server: ["raft", "pg", "base"],
+  raft: ["base"],
+  pg: ["base"],
+  base: [],
+  deploy: ["cli", "server", "pg", "base"],
+  docs: ["server", "raft", "pg", "base"],
+  tests: ["main.ts", "cli", "server", "raft", "pg", "base", "deploy", "docs"],
+};
+
+/** The folders of `server/`. Each imports only those before it. The files directly in `server/` are the wiring. */
+const SERVER_FOLDERS = [
+  "platform",
+  "ha",
+  "members",
+  "backup",
+  "router",
+  "health",
+  "kv",
+  "sql",
+  "compat",
+  "page",
+];
+
+const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
+/** The folders that shipped code enters through their `mod.ts`. */
+const MODULE = /^(?:base|(?:raft|pg)\/\w+|raft)\//;
+const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
+
+/** No I/O, clock, random numbers or promises here: the simulators rely on it. */
+const PURE = /^(?:raft\/core|pg\/policy|pg\/cluster)\//;
+const IMPURE_NAMES =
+  /^(?:Date\.now|Math\.random|Deno|performance|crypto|setTimeout|setInterval|fetch|Promise)$/;
+
+/**
+ * The only files that make privileged calls. All other code runs as the database user, and never changes a file's
+ * owner or switches users: that user could plant a symlink for root to follow.
+ */
+const PRIVILEGED_FILES = [
+  "server/platform/os/user.ts",
+  "server/platform/os/root_files.ts",
+];
+const PRIVILEGED_NAMES =
+  /^(?:[lf]?chown(?:Sync)?|set(?:re|res|fs|e)?[ug]id|(?:init|set)groups)$/;
+
+/**
+ * The code that runs before the process drops root privileges. `secret_file.ts` is exempt: it reads the configuration
+ * through `root_files.ts`, and secrets only later.
+ */
+const RUNS_AS_ROOT = [
+  /^cli\/(?:main|serve|restore|local_commands|node_flags|init|ramd)\.ts$/,
+  /^server\/platform\/(?:config\/(?!secret_file)\w+|os\/process_control)\.ts$/,
+  /^server\/(?:\w+\/settings|sql\/guc_\w+|members\/init)\.ts$/,
+];
+/** The functions of those files that the rule does not cover. Give a reason for each. */
+const NOT_AS_ROOT: Readonly<Record<string, readonly string[]>> = {
+  // The first starts this same program again; the second runs after the switch of user.
+  "cli/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
+  // Switches the user first.
+  "server/members/init.ts": ["prepareDataDirectory"],
+  "server/platform/os/process_control.ts": [
+    // These run after the switch of user.
+    "lockDataDirectory",
+    "holdPidFile",
+    "signalNode",
+    // These touch only /proc/self.
+    "raisePriority",
+    "raiseSession",
+  ],
+};
+/** Calls that root may not make, because the node's user could have tampered with the path. */
+const FILE_CALLS =
+  /^(?:Deno\.(?:Command|(?:open|create|read|write|copyFile|mkdir|rename|chmod|truncate|symlink|link)\w*|remove(?:Sync)?)|readTextFileIfExists|writeFileDurably)$/;
+
+/** Lines inside tables and switches do not count. Tests and their kits are exempt. */
+const MAX_FILE_LINES = 1000;
+const MAX_FUNCTION_LINES = 120;
+
+/** The agent's own SQL. Each function of the extension, in `pg/sql`, sets its `search_path`, as its tests check. */
+const SQL_FOLDERS = /^(?:pg\/(?!sql\/)|server\/)/;
+/** The start of an SQL statement. Only all-lowercase or all-uppercase keywords match, which excludes sentences. */
+const SQL =
+  /^\s*(?:select|insert into|update|delete from|do \$|SELECT|INSERT INTO|UPDATE|DELETE FROM|DO \$)(?=\s|\$)/;
+const SQL_STRING = /'(?:[^']|'')*'/g;
+const UNQUALIFIED_NAMES = [
+  // A function call. A name after `as` is an alias with a column list.
+  /(?<![\w.$"]|\bas\s+)([a-z_]\w*)\s*\(/gi,
+  // A type in a cast.
+  /::\s*([a-z_]\w*)(?![\w.])/gi,
+  // A relation. Excludes `is distinct from` and `extract(epoch from …)`.
+  /(?<!\b(?:distinct|epoch)\s+)\b(?:from|join|insert into|update)\s+([a-z_]\w*)(?![\w.(])/gi,
+];
+/** SQL keywords that may precede a parenthesis, and types built into the grammar. Neither uses the search path. */
+const SQL_GRAMMAR = new Set(
+  ("all and any array as by case coalesce distinct else exists extract filter from greatest group in into join least " +
+    "not nullif on operator or over row select set then union update using values when where with " +
+    "bigint bit boolean int integer smallint").split(" "),
+);
+
+/** One import of a file. */
+export interface Import {
+  readonly node: Node;
+  readonly specifier: string;
+  /** The path inside the repository; null for a package or a built-in. */
+  readonly target: string | null;
+  /** Loaded on demand: by `import()`, or by URL for a worker or a child process. */
+  readonly isDynamic: boolean;
+}
+
+/** Visits the imports of the file at `path`, also those of types. */
+export function visitImports(
+  path: string,
+  found: (one: Import) => void,
+): Deno.lint.LintVisitor {
+  const add = (
+    node: Node | null | undefined,
+    isDynamic: boolean,
+    form = /./,
+  ): void => {
+    if (
+      node?.type !== "Literal" || typeof node.value !== "string" ||
+      !form.test(node.value)
+    ) return;
+    const specifier = node.value;
+    const target = specifier.startsWith(".")
+      ? posix.join(posix.dirname(path), specifier)
+      : null;
+    found({ node, specifier, target, isDynamic });
+  };
+  const byUrl = (
+    { callee, arguments: [first] }:
+      | Deno.lint.NewExpression
+      | Deno.lint.CallExpression,
+  ): void => {
+    const isResolve = callee.type === "MemberExpression" &&
+      callee.object.type === "MetaProperty";
+    if (isResolve || nameOf(callee) === "URL") add(first, true, /^\..*\.ts$/);
+  };
+  return {
+    ImportDeclaration: ({ source }) => add(source, false),
+    ExportAllDeclaration: ({ source }) => add(source, false),
+    ExportNamedDeclaration: ({ source }) => add(source, false),
+    ImportExpression: ({ source }) => add(source, true),
+    TSImportType: ({ argument }) =>
+      add(
+        argument.type === "TSLiteralType" ? argument.literal : argument,
+        true,
+      ),
+    NewExpression: byUrl,
+    CallExpression: byUrl,
+  };
+}
+
+/** The name of an identifier, or of a member such as `Date.now`; else empty. */
+function nameOf(node: Node): string {
+  if (node.type === "ChainExpression") return nameOf(node.expression);
+  if (node.type === "MemberExpression") {
+    return `${nameOf(node.object)}.${nameOf(node.property)}`;
+  }
+  return node.type === "Identifier" ? node.name : "";
+}
+
+function visitNames(
+  found: (
+    node: Deno.lint.Identifier | Deno.lint.MemberExpression,
+    name: string,
+  ) => void,
+): Deno.lint.LintVisitor {
+  return {
+    Identifier: (node) => found(node, node.name),
+    MemberExpression: (node) =>
+      found(node, nameOf(node).replace(/^globalThis\.(?=\w+\.)/, "")),
+  };
+}
+
+function isProduct(path: string): boolean {
+  return SHIPPED.test(path) && !path.endsWith("_test.ts");
+}
+
+function topOf(path: string): string {
+  return path.replace(/\/.*/, "");
+}
+
+function serverFolderOf(path: string): string | undefined {
+  return /^server\/(\w+)\//.exec(path)?.[1];
+}
+
+function misplaced(path: string): string | null {
+  const folder = serverFolderOf(path);
+  if (!(topOf(path) in ARROWS)) return `${topOf(path)} is not listed in ARROWS`;
+  if (KIT_FILE_NAME.test(path) && !path.startsWith("tests/kits/")) {
+    return "A test kit belongs in tests/kits/";
+  }
+  if (folder === undefined) return null;
+  if (!SERVER_FOLDERS.includes(folder)) {
+    return `server/${folder} is not listed in SERVER_FOLDERS`;
+  }
+  return path.endsWith("/mod.ts")
+    ? "The folders of server/ have no mod.ts"
+    : null;
+}
+
+function forbiddenImport(
+  path: string,
+  { target, isDynamic }: Import,
+): string | null {
+  // Any file may import data, such as deno.json for the version.
+  if (!target?.endsWith(".ts") || path.endsWith("_test.ts")) return null;
+  const [from, to] = [topOf(path), topOf(target)];
+  if (from !== to && !ARROWS[from]?.includes(to)) {
+    return `${from} may not import ${to}`;
+  }
+  const module = MODULE.exec(target)?.[0];
+  if (
+    module && isProduct(path) && !isDynamic && !path.startsWith(module) &&
+    target !== `${module}mod.ts`
+  ) {
+    return `Import ${target} through ${module}mod.ts`;
+  }
+  const [own, other] = [serverFolderOf(path), serverFolderOf(target)];
+  if (own === undefined || to !== "server") return null;
+  if (other === undefined) {
+    return `server/${own} may not import the wiring in ${target}`;
+  }
+  if (
+    path.startsWith("server/platform/config/") &&
+    target === `server/${other}/settings.ts`
+  ) return null;
+  return SERVER_FOLDERS.indexOf(other) > SERVER_FOLDERS.indexOf(own)
+    ? `server/${own} may not import server/${other}`
+    : null;
+}
+
+function layout(path: string, report: Report): Deno.lint.LintVisitor {
+  return {
+    Program(node): void {
+      const message = misplaced(path);
+      if (message) report(node, message);
+    },
+    ...visitImports(path, (one) => {
+      const message = forbiddenImport(path, one);
+      if (message) report(one.node, message);
+    }),
+  };
+}
+
+function purity(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!PURE.test(path) || !isProduct(path)) return {};
+  const refuse = (node: Node, name: string): void =>
+    report(node, `A pure folder may not use ${name}`);
+  const refuseAsync = (node: Node & { async: boolean }): void =>
+    void (node.async && refuse(node, "async"));
+  return {
+    ...visitImports(path, ({ node, specifier, target }) => {
+      if (target === null || !PURE.test(target) && topOf(target) !== "base") {
+        refuse(node, specifier);
+      }
+    }),
+    ...visitNames((node, name) =>
+      IMPURE_NAMES.test(name) && refuse(node, name)
+    ),
+    FunctionDeclaration: refuseAsync,
+    FunctionExpression: refuseAsync,
+    ArrowFunctionExpression: refuseAsync,
+    AwaitExpression: (node) => refuse(node, "await"),
+  };
+}
+
+function privilegedCalls(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!isProduct(path) || PRIVILEGED_FILES.includes(path)) return {};
+  const refuse = (node: Node, name: string): void =>
+    report(node, `Only ${PRIVILEGED_FILES.join(" and ")} may use ${name}`);
+  /** Changing only the group is allowed: any user may assign a file to one of their own groups. */
+  let groupChangeEnd = 0;
+  return {
+    CallExpression({ callee, arguments: [, owner] }): void {
+      if (
+        /chown/.test(nameOf(callee)) && owner?.type === "Literal" &&
+        owner.value === null
+      ) groupChangeEnd = callee.range[1];
+    },
+    Identifier(node): void {
+      if (
+        PRIVILEGED_NAMES.test(node.name) && node.range[1] !== groupChangeEnd
+      ) refuse(node, node.name);
+    },
+    Property(node): void {
+      if (nameOf(node.key) === "uid" && /\w\.uid$/.test(nameOf(node.value))) {
+        refuse(node, "a child's uid");
+      }
+    },
+  };
+}
+
+function filesAsRoot(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!isProduct(path) || !RUNS_AS_ROOT.some((files) => files.test(path))) {
+    return {};
+  }
+  let exemptUntil = 0;
+  return {
+    ImportDeclaration: ({ range }) => void (exemptUntil = range[1]),
+    FunctionDeclaration({ id, range }): void {
+      if (id && NOT_AS_ROOT[path]?.includes(id.name)) exemptUntil = range[1];
+    },
+    ...visitNames((node, name) => {
+      if (FILE_CALLS.test(name) && node.range[0] >= exemptUntil) {
+        report(node, `Code that root runs may not use ${name}`);
+      }
+    }),
+  };
+}
+
+/** The agent's sessions set `search_path`, so this is a second defense for a session that does not. */
+function sqlSchemas(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!SQL_FOLDERS.test(path) || !isProduct(path)) return {};
+  const check = (node: Node, text: unknown): void => {
+    if (typeof text !== "string" || !SQL.test(text)) return;
+    // Ignore string literals, but still check the bodies of DO blocks.
+    const sql = text.replaceAll(SQL_STRING, "''");
+    const names = UNQUALIFIED_NAMES.flatMap((pattern) =>
+      Array.from(sql.matchAll(pattern), ([, name = ""]) => name.toLowerCase())
+    );
+    for (const name of new Set(names).difference(SQL_GRAMMAR)) {
+      report(node, `SQL names no schema for ${name}`);
+    }
+  };
+  return {
+    Literal: (node) => check(node, node.value),
+    TemplateLiteral: (node) =>
+      check(node, node.quasis.map(({ cooked }) => cooked).join("$0")),
+  };
+}
+
+function lengths(
+  path: string,
+  report: Report,
+  text: string,
+): Deno.lint.LintVisitor {
+  if (path.endsWith("_test.ts") || path.startsWith("tests/kits/")) return {};
+  const functions: Node[] = [];
+  /** In the order of their starts. */
+  const tables: Deno.lint.Range[] = [];
+  const linesOf = (range: Deno.lint.Range): number =>
+    text.slice(...range).trimEnd().split("\n").length;
+  const check = (
+    node: Node,
+    [start, end]: Deno.lint.Range,
+    limit: number,
+  ): void => {
+    let lines = linesOf([start, end]);
+    let at = start;
+    for (const table of tables) {
+      if (table[0] < at || table[1] > end) continue;
+      lines -= Math.max(0, linesOf(table) - 2);
+      at = table[1];
+    }
+    if (lines > limit) report(node, `${lines} lines, more than ${limit}`);
+  };
+  return {
+    FunctionDeclaration: (node) => void functions.push(node),
+    FunctionExpression: (node) => void functions.push(node),
+    ArrowFunctionExpression: (node) => void functions.push(node),
+    SwitchStatement: ({ range }) => void tables.push(range),
+    ArrayExpression: ({ range }) => void tables.push(range),
+    VariableDeclarator({ id, init }): void {
+      if (init && /^[A-Z_]+$/.test(nameOf(id)) && text[init.range[0]] === "{") {
+        tables.push(init.range);
+      }
+    },
+    "Program:exit"(program): void {
+      check(program, [0, text.length], MAX_FILE_LINES);
+      for (const node of functions) check(node, node.range, MAX_FUNCTION_LINES);
+    },
+  };
+}
+
+function rule(
+  visitor: (
+    path: string,
+    report: Report,
+    text: string,
+  ) => Deno.lint.LintVisitor,
+): Deno.lint.Rule {
+  return {
+    create: (context) =>
+      visitor(
+        posix.relative(REPOSITORY_ROOT, context.filename),
+        (node, message) => context.report({ node, message }),
+        context.sourceCode.text,
+      ),
+  };
+}
+
+const plugin: Deno.lint.Plugin = {
+  name: "house",
+  rules: {
+    layout: rule(layout),
+    purity: rule(purity),
+    "privileged-calls": rule(privilegedCalls),
+    "files-as-root": rule(filesAsRoot),
+    "sql-schemas": rule(sqlSchemas),
+    lengths: rule(lengths),
+  },
+};
+
+export default plugin;
