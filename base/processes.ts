@@ -1,6 +1,7 @@
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
 import { messageOf } from "./errors.ts";
+import { type WaitLimits, withTimeout } from "./wait.ts";
 
 /** The default nice value. */
 const NORMAL_NICE = 0;
@@ -271,3 +272,36 @@ export const BUNDLE_FLAGS: readonly string[] = [
   V8_FLAGS,
   ...PERMISSION_FLAGS,
 ];
+
+/** Kills a detached child and its children. */
+export function killGroup({ pid }: Deno.ChildProcess): void {
+  try {
+    Deno.kill(-pid, "SIGKILL");
+  } catch {
+    // All of it has exited, or runs as another user.
+  }
+}
+
+/**
+ * Reads a child's output as it comes, and holds the part that `keep` returns. A child of that child, such as a shared
+ * ssh connection, may hold the pipe open forever, so the wait for its end has limits.
+ */
+export function followText(
+  stream: ReadableStream<Uint8Array>,
+  keep: (text: string) => string,
+): AsyncDisposable & { text(limits: WaitLimits): Promise<string> } {
+  const reader = stream.getReader();
+  const decoder = new TextDecoder();
+  let text = "";
+  const reading = (async () => {
+    for (;;) {
+      const { done, value } = await reader.read();
+      if (done) return;
+      text = keep(text + decoder.decode(value, { stream: true }));
+    }
+  })().catch(() => {});
+  return {
+    text: (limits) => withTimeout(reading, limits).then(() => text.trim()),
+    [Symbol.asyncDispose]: () => reader.cancel().catch(() => {}),
+  };
+}

@@ -461,3 +461,35 @@ function unlink(link: Link): void {
   link.after = link;
   link.open = null;
 }
+
+/** Runs delayed tasks one at a time, and none after `stop()`. A task must not reject. */
+export class TaskQueue {
+  readonly #clock: Clock;
+  readonly #timers = new Map<() => Promise<void>, Timer>();
+  #work = Promise.resolve();
+  #isStopped = false;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** Does nothing if the task's timer is set already. */
+  after(delayMs: number, task: () => Promise<void>): void {
+    if (this.#isStopped || this.#timers.has(task)) return;
+    this.#timers.set(
+      task,
+      this.#clock.after(delayMs, () => {
+        this.#timers.delete(task);
+        this.#work = this.#work.then(() =>
+          this.#isStopped ? undefined : task()
+        );
+      }),
+    );
+  }
+
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    for (const timer of this.#timers.values()) timer.cancel();
+    await this.#work;
+  }
+}

@@ -1,5 +1,5 @@
 import { ARCHIVE } from "./backup/member.ts";
-import { type BackupService, startBackups } from "./backup/service.ts";
+import { BackupService } from "./backup/service.ts";
 import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/jobs.ts";
 import { runLeaseClock } from "./kv/state.ts";
@@ -29,7 +29,7 @@ export class Member {
     const { node, local } = this.#ha = ha;
     ha.reports.start();
     this.#policy = ha.policy.run(this.#stopPolicy.signal);
-    const backups = this.#backups = local && startBackups(ha, local);
+    const backups = this.#backups = local && new BackupService(ha, local);
     this.#loops = Promise.all([runScheduledJobs(ha), runLeaseClock(node)]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       copyFromArchive: backups.copyFromArchive,

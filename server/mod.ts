@@ -6,8 +6,7 @@
  */
 export { previewRestore, restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
-export { dropRootPrivileges } from "./members/drop_root.ts";
-export { checkHost } from "./members/host_checks.ts";
+export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";
 export {
   rejoinLocalNode,
   stopLocalNode,

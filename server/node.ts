@@ -3,17 +3,17 @@ import type { ClusterState } from "../pg/cluster/mod.ts";
 import { createFileLogStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
-import { defineBackupMetrics } from "./backup/metrics.ts";
 import { backupRoutes, backupsToJson } from "./backup/routes.ts";
+import { BACKUP_METRICS } from "./backup/service.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
 import { createMetricAliases, ramdStatusRoutes } from "./compat/ramd_status.ts";
 import { configRoutes } from "./ha/config_routes.ts";
 import { Ha } from "./ha/ha.ts";
+import { SCHEDULE } from "./ha/jobs.ts";
 import { findPostgres, type LocalPostgres } from "./ha/local_postgres.ts";
 import { haRoutes } from "./ha/routes.ts";
-import { SCHEDULE } from "./ha/schedule.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { defineHaMetrics, roleRoutes } from "./ha/status.ts";
 import { eventRoutes } from "./health/event_routes.ts";
@@ -139,7 +139,7 @@ export class Node {
     this.membership = new OwnMembership(members);
     this.#onStop = node.config.postgresql.onStop;
     defineHaMetrics(ha);
-    defineBackupMetrics(node.metrics.registry, () => backupsToJson(node));
+    node.metrics.registry.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
     const aliases = createMetricAliases(health);
     const routes = [

@@ -1,5 +1,10 @@
-import type { Lsn } from "../../base/mod.ts";
-import { type ObjectStore, parseWalHistory, type WalHistory } from "./types.ts";
+import { decodeJson, encodeJson, type Lsn } from "../../base/mod.ts";
+import {
+  type Bytes,
+  type ObjectStore,
+  parseWalHistory,
+  type WalHistory,
+} from "./types.ts";
 
 /** A part of one segment file. */
 export interface WalRange {
@@ -111,7 +116,7 @@ export function backupKeys(
 export async function readObject(
   store: ObjectStore,
   key: string,
-): Promise<Uint8Array<ArrayBuffer>> {
+): Promise<Bytes> {
   const bytes = await store.read(key);
   if (bytes !== null) return bytes;
   throw new Error(
@@ -124,7 +129,7 @@ export async function readJsonObject<T>(
   store: ObjectStore,
   key: string,
 ): Promise<T> {
-  return JSON.parse(new TextDecoder().decode(await readObject(store, key)));
+  return decodeJson(await readObject(store, key));
 }
 
 /** Stores a value, unless its key is taken. */
@@ -133,7 +138,7 @@ export function createJsonObject(
   key: string,
   value: object,
 ): Promise<"created" | "exists"> {
-  return store.create(key, new TextEncoder().encode(JSON.stringify(value)));
+  return store.create(key, encodeJson(value));
 }
 
 /** The part of a target that one archive has. */

@@ -302,12 +302,15 @@ export interface ObjectStore {
   /** Stores an object unless its key is taken. Either way, the object under that key is then whole and durable. */
   create(
     key: string,
-    bytes: Uint8Array<ArrayBuffer>,
+    bytes: Bytes,
   ): Promise<"created" | "exists">;
   /** Returns null only if the target says that there is no such object. */
-  read(key: string): Promise<Uint8Array<ArrayBuffer> | null>;
+  read(key: string): Promise<Bytes | null>;
   /** Returns the sorted names of the objects that are directly in a folder, such as `a/wal`. */
   list(folder: string): Promise<string[]>;
   /** Removes an object if it exists. */
   remove(key: string): Promise<void>;
 }
+
+/** Bytes that `fetch` and Web Crypto accept. */
+export type Bytes = Uint8Array<ArrayBuffer>;

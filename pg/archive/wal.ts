@@ -10,6 +10,7 @@ import {
 } from "./keys.ts";
 import {
   type ArchivedPosition,
+  type Bytes,
   formatWalHistory,
   headOfHistory,
   type ObjectStore,
@@ -50,7 +51,7 @@ export interface ArchivedWal {
   /** A stretch's time is only part of an object's name. This reads that object, and throws if the store refuses it. */
   proveTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
-  readSegment(segment: number, endLsn: Lsn): Promise<Uint8Array<ArrayBuffer>>;
+  readSegment(segment: number, endLsn: Lsn): Promise<Bytes>;
 }
 
 /** An object, up to where the history leaves its timeline. */
@@ -152,7 +153,7 @@ export async function openArchivedWal(
       );
       if (last) await store.read(walObjectKey(last.object));
     },
-    async readSegment(segment, endLsn): Promise<Uint8Array<ArrayBuffer>> {
+    async readSegment(segment, endLsn): Promise<Bytes> {
       const startLsn = segment * segmentBytes;
       const bytes = new Uint8Array(segmentBytes);
       for (
@@ -188,7 +189,7 @@ export interface FlushedWal {
 /** Reads WAL of the primary's history; null if no member has it. */
 type ReadWalRange = (
   range: WalRange,
-) => Promise<Uint8Array<ArrayBuffer> | null>;
+) => Promise<Bytes | null>;
 
 /** Returns the objects that continue an archive. */
 export function nextWalObjects(

@@ -4,7 +4,6 @@
  *
  * @module
  */
-import { join } from "node:path";
 import {
   listNames,
   type Lsn,
@@ -24,12 +23,7 @@ import {
 } from "../../pg/instance/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
-import {
-  type BackupMember,
-  queryOwnServer,
-  queryWalEnd,
-  type ServingCopy,
-} from "./member.ts";
+import type { BackupMember, ServingCopy } from "./member.ts";
 
 const MAX_OFFERED = 16;
 const RETRY_MS = { refused: 60_000, missing: 5000 };
@@ -62,30 +56,6 @@ interface OwedFile {
   dueMs: number;
   refusals: number;
   missingSinceMs: number | null;
-}
-
-interface Handover {
-  readonly member: BackupMember;
-  readonly backlog: WalBacklog;
-  readonly copy: ServingCopy;
-  readonly owed: Set<OwedFile>;
-  /** Whether the cluster knew how far the former primaries had come. */
-  readonly isResumed: boolean;
-}
-
-function walPath({ config }: BackupMember, ...names: string[]): string {
-  return join(config.postgresql.dataDir, "pg_wal", ...names);
-}
-
-async function readyFiles(member: BackupMember): Promise<string[]> {
-  return (await listNames(walPath(member, "archive_status"))).flatMap((name) =>
-    /^(.*)\.ready$/.exec(name)?.[1] ?? []
-  );
-}
-
-async function markDone(member: BackupMember, name: string): Promise<void> {
-  const status = walPath(member, "archive_status", name);
-  await nullIfMissing(Deno.rename(`${status}.ready`, `${status}.done`));
 }
 
 /** A former primary may have archived WAL beyond the fork. That does not count for the timelines after it. */
@@ -125,150 +95,13 @@ function owedFiles(copy: ServingCopy, progress: CommandProgress): OwedFile[] {
   }));
 }
 
-/** Marks a file as ready. Returns false if no member has it. */
-async function offer(
-  { member, backlog, copy }: Handover,
-  { name, segment }: OwedFile,
-): Promise<boolean> {
-  const [path, status] = [
-    walPath(member, name),
-    walPath(member, "archive_status", name),
-  ];
-  // Without this mark, no checkpoint removes the file.
-  await removeIfThere(`${status}.done`);
-  if (!await pathExists(path)) {
-    const bytes = segment === null
-      ? null
-      : await backlog.read(copy, wholeSegmentOf(copy, segment));
-    if (bytes === null) return false;
-    await writePrivateFile(path, bytes, `${path}.pgraft-new`);
-  }
-  await Deno.writeTextFile(`${status}.ready`, "", { mode: 0o600 });
-  return await pathExists(path);
-}
-
-/** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
-async function withdraw(
-  { member, owed, copy }: Handover,
-  file: OwedFile,
-  { archived }: ArchiverStats,
-): Promise<void> {
-  // Without its mark only the backlog keeps a segment, and that may give an old one up before its next try.
-  const safeLsn = await queryWalEnd(member, copy) -
-    member.config.backup.maxBacklogBytes / 2;
-  if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
-  await markDone(member, file.name);
-  if (archived > file.refusedAt) file.refusals += 1;
-  Object.assign(file, {
-    offeredAt: null,
-    refusedAt: archived,
-    dueMs: member.ha.clock.nowMs() + RETRY_MS.refused,
-  });
-  if (file.refusals < MAX_REFUSALS) return;
-  owed.delete(file);
-  LOG.warning("archive_command refuses a file of the former primary", {
-    file: file.name,
-  });
-}
-
-function noteMissing({ member, owed }: Handover, file: OwedFile): void {
-  const nowMs = member.ha.clock.nowMs();
-  file.missingSinceMs ??= nowMs;
-  file.refusedAt = Infinity;
-  file.dueMs = nowMs + RETRY_MS.missing;
-  if (nowMs - file.missingSinceMs < MISSING_WAIT_MS) return;
-  owed.delete(file);
-  LOG.error("The archive of archive_command has a gap", { file: file.name });
-}
-
-/** Finds out what the archiver has done with the owed files. */
-async function settleOffers(
-  handover: Handover,
-  ready: ReadonlySet<string>,
-  stats: ArchiverStats,
-): Promise<void> {
-  const { member, owed } = handover;
-  for (const file of owed) {
-    const { name } = file;
-    if (ready.has(name)) {
-      file.offeredAt ??= stats.failed;
-      if (name === stats.lastFailed && stats.failed !== file.offeredAt) {
-        await withdraw(handover, file, stats);
-      }
-    } else if (file.offeredAt !== null) {
-      file.offeredAt = null;
-      // A checkpoint that was under way may have removed the file with its new mark.
-      if (await pathExists(walPath(member, "archive_status", `${name}.done`))) {
-        owed.delete(file);
-      }
-    }
-  }
-}
-
-async function offerDue(
-  handover: Handover,
-  stats: ArchiverStats,
-): Promise<void> {
-  const { member, owed } = handover;
-  const waiting = [...owed].filter(({ offeredAt }) => offeredAt === null);
-  const room = Math.max(0, MAX_OFFERED - (owed.size - waiting.length));
-  const due = waiting.filter(({ dueMs, refusedAt }) =>
-    dueMs <= member.ha.clock.nowMs() || stats.archived > refusedAt
-  ).sort((a, b) => a.dueMs - b.dueMs);
-  for (const file of due.slice(0, room)) {
-    if (await offer(handover, file)) {
-      file.offeredAt = stats.failed;
-      file.missingSinceMs = null;
-    } else noteMissing(handover, file);
-  }
-}
-
-/**
- * The marked files of former timelines that no recovery lacks. A command that refuses one would never get further.
- * Such marks are left by an earlier time as a primary, copied by a rewind, or made by any later checkpoint.
- */
-function strayFiles(
-  { copy, owed, isResumed }: Handover,
-  ready: ReadonlySet<string>,
-): string[] {
-  if (!isResumed) return [];
-  const names = new Set([...owed].map(({ name }) => name));
-  const { timeline } = headOfHistory(copy.history);
-  return [...ready].filter((name) =>
-    parseInt(name.slice(0, 8), 16) < timeline && !names.has(name)
-  );
-}
-
-/** Returns the files that PostgreSQL's archiver has yet to take, apart from the owed ones. */
-async function handOn(handover: Handover): Promise<ReadonlySet<string>> {
-  const { member, owed } = handover;
-  const ready = new Set(await readyFiles(member));
-  const stray = strayFiles(handover, ready);
-  if (owed.size + stray.length === 0) return ready;
-  const [row] = await queryOwnServer<ArchiverStats>(member, ARCHIVER);
-  const stats = present(row, "the archiver's statistics");
-  for (const name of stray) {
-    // Nobody hands these on, so they get one try.
-    if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
-    await markDone(member, name);
-  }
-  const others = ready.difference(
-    new Set([...stray, ...[...owed].map(({ name }) => name)]),
-  );
-  await settleOffers(handover, ready, stats);
-  await offerDue(handover, stats);
-  // It sleeps for a minute unless it is woken.
-  if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
-  return others;
-}
-
+/** How far the command has come, if it still lacks the named files. */
 function progressOf(
-  { copy, owed }: Handover,
-  ready: ReadonlySet<string>,
+  copy: ServingCopy,
+  names: readonly string[],
   flushedLsn: Lsn,
 ): CommandProgress {
   const { systemId, segmentBytes, history } = copy;
-  const names = [...ready, ...[...owed].map(({ name }) => name)];
   const least = (
     pattern: RegExp,
     valueOf: (name: string) => number,
@@ -293,44 +126,178 @@ function progressOf(
   });
 }
 
-/** Returns null unless `archive_mode` is on. With `always`, each standby archives by itself. */
-async function beginHandover(
-  member: BackupMember,
-  backlog: WalBacklog,
-  copy: ServingCopy,
-): Promise<Handover | null> {
-  const [row] = await member.instance.query<{ mode: string }>(
-    "select pg_catalog.current_setting('archive_mode') as mode",
-  );
-  if (row?.mode !== "on") return null;
-  const { command } = member.state();
-  const isResumed = command?.systemId === copy.systemId;
-  const owed = new Set(isResumed ? owedFiles(copy, command) : []);
-  return { member, backlog, copy, owed, isResumed };
-}
+/** Hands files on to the primary's `archive_command`, and records how far that has come. */
+export class CommandHandover {
+  readonly #member: BackupMember;
+  readonly #backlog: Pick<WalBacklog, "read">;
+  #epoch = 0;
+  /** Whether `archive_mode` is on in that epoch. With `always`, each standby archives by itself. */
+  #isOn = false;
+  /** Whether the cluster knew how far the former primaries had come. */
+  #isResumed = false;
+  #owed = new Map<string, OwedFile>();
 
-/** Creates the primary's step that hands files on to `archive_command`, and records how far that has come. */
-export function createCommandHandover(
-  member: BackupMember,
-  backlog: WalBacklog,
-): (copy: ServingCopy) => Promise<void> {
-  let current:
-    | { readonly epoch: number; readonly handover: Handover | null }
-    | null = null;
-  return async (copy) => {
+  constructor(member: BackupMember, backlog: Pick<WalBacklog, "read">) {
+    this.#member = member;
+    this.#backlog = backlog;
+  }
+
+  async run(copy: ServingCopy): Promise<void> {
+    const member = this.#member;
     const { epoch } = copy;
-    if (current?.epoch !== epoch) {
-      current = { epoch, handover: await beginHandover(member, backlog, copy) };
-    }
-    const { handover } = current;
+    if (this.#epoch !== epoch) await this.#begin(copy);
     let progress: CommandProgress | null = null;
-    if (handover) {
+    if (this.#isOn) {
       // In this order, each finished segment has its mark.
-      const flushedLsn = await queryWalEnd(member, copy);
-      progress = progressOf(handover, await handOn(handover), flushedLsn);
+      const flushedLsn = await member.walEnd(copy);
+      const ready = await this.#handOn(copy);
+      progress = progressOf(copy, [...ready, ...this.#owed.keys()], flushedLsn);
     }
     if (JSON.stringify(progress) !== JSON.stringify(member.state().command)) {
       await member.propose({ type: "command", epoch, progress });
     }
-  };
+  }
+
+  async #begin(copy: ServingCopy): Promise<void> {
+    const [row] = await this.#member.local.instance.query<{ mode: string }>(
+      "select pg_catalog.current_setting('archive_mode') as mode",
+    );
+    const { command } = this.#member.state();
+    const isResumed = command?.systemId === copy.systemId;
+    const owed = isResumed ? owedFiles(copy, command) : [];
+    this.#owed = new Map(owed.map((file) => [file.name, file]));
+    this.#isResumed = isResumed;
+    this.#isOn = row?.mode === "on";
+    this.#epoch = copy.epoch;
+  }
+
+  /** Returns the files that PostgreSQL's archiver has yet to take, apart from the owed ones. */
+  async #handOn(copy: ServingCopy): Promise<string[]> {
+    const ready = (await listNames(this.#statusPath(""))).flatMap((name) =>
+      /^(.*)\.ready$/.exec(name)?.[1] ?? []
+    );
+    const others = ready.filter((name) => !this.#owed.has(name));
+    // No recovery lacks a marked file of a former timeline that is not owed, and a command that refuses one would never
+    // get further. Such marks are left by an earlier time as a primary, copied by a rewind, or made by a checkpoint.
+    const { timeline } = headOfHistory(copy.history);
+    const isStray = (name: string): boolean =>
+      this.#isResumed && parseInt(name.slice(0, 8), 16) < timeline;
+    const stray = others.filter(isStray);
+    if (this.#owed.size + stray.length === 0) return ready;
+    const [row] = await this.#member.query<ArchiverStats>(ARCHIVER);
+    const stats = present(row, "the archiver's statistics");
+    for (const name of stray) {
+      // No later primary archives .partial and .backup files. Let archive_command try once.
+      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) {
+        continue;
+      }
+      await this.#markDone(name);
+    }
+    await this.#settleOffers(copy, new Set(ready), stats);
+    await this.#offerDue(copy, stats);
+    // The archiver sleeps for a minute unless it is woken.
+    if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
+    return others.filter((name) => !isStray(name));
+  }
+
+  /** Finds out what the archiver has done with the owed files. */
+  async #settleOffers(
+    copy: ServingCopy,
+    ready: ReadonlySet<string>,
+    stats: ArchiverStats,
+  ): Promise<void> {
+    for (const [name, file] of this.#owed) {
+      if (ready.has(name)) {
+        file.offeredAt ??= stats.failed;
+        if (name === stats.lastFailed && stats.failed !== file.offeredAt) {
+          await this.#withdraw(copy, file, stats);
+        }
+      } else if (file.offeredAt !== null) {
+        file.offeredAt = null;
+        // A checkpoint that was under way may have removed the file with its new mark.
+        if (await pathExists(this.#statusPath(`${name}.done`))) {
+          this.#owed.delete(name);
+        }
+      }
+    }
+  }
+
+  /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
+  async #withdraw(
+    copy: ServingCopy,
+    file: OwedFile,
+    { archived }: ArchiverStats,
+  ): Promise<void> {
+    const { config, clock } = this.#member.node;
+    // Without its mark only the backlog keeps a segment, and that may give an old one up before its next try.
+    const safeLsn = await this.#member.walEnd(copy) -
+      config.backup.maxBacklogBytes / 2;
+    if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
+    await this.#markDone(file.name);
+    if (archived > file.refusedAt) file.refusals += 1;
+    file.offeredAt = null;
+    file.refusedAt = archived;
+    file.dueMs = clock.nowMs() + RETRY_MS.refused;
+    if (file.refusals < MAX_REFUSALS) return;
+    this.#owed.delete(file.name);
+    LOG.warning("archive_command refuses a file of the former primary", {
+      file: file.name,
+    });
+  }
+
+  async #offerDue(copy: ServingCopy, stats: ArchiverStats): Promise<void> {
+    const { clock } = this.#member.node;
+    const waiting = [...this.#owed.values()].filter(({ offeredAt }) =>
+      offeredAt === null
+    );
+    const room = Math.max(0, MAX_OFFERED - (this.#owed.size - waiting.length));
+    const due = waiting.filter(({ dueMs, refusedAt }) =>
+      dueMs <= clock.nowMs() || stats.archived > refusedAt
+    ).sort((a, b) => a.dueMs - b.dueMs);
+    for (const file of due.slice(0, room)) {
+      if (await this.#offer(copy, file)) {
+        file.offeredAt = stats.failed;
+        file.missingSinceMs = null;
+        continue;
+      }
+      const nowMs = clock.nowMs();
+      file.missingSinceMs ??= nowMs;
+      file.refusedAt = Infinity;
+      file.dueMs = nowMs + RETRY_MS.missing;
+      if (nowMs - file.missingSinceMs < MISSING_WAIT_MS) continue;
+      this.#owed.delete(file.name);
+      LOG.error("The archive of archive_command has a gap", {
+        file: file.name,
+      });
+    }
+  }
+
+  /** Marks a file as ready. Returns false if no member has it. */
+  async #offer(
+    copy: ServingCopy,
+    { name, segment }: OwedFile,
+  ): Promise<boolean> {
+    const path = this.#member.walPath(name);
+    const status = this.#statusPath(name);
+    // Without this mark, no checkpoint removes the file.
+    await removeIfThere(`${status}.done`);
+    if (!await pathExists(path)) {
+      const bytes = segment === null
+        ? null
+        : await this.#backlog.read(copy, wholeSegmentOf(copy, segment));
+      if (bytes === null) return false;
+      await writePrivateFile(path, bytes, `${path}.pgraft-new`);
+    }
+    await Deno.writeTextFile(`${status}.ready`, "", { mode: 0o600 });
+    return await pathExists(path);
+  }
+
+  async #markDone(name: string): Promise<void> {
+    const status = this.#statusPath(name);
+    await nullIfMissing(Deno.rename(`${status}.ready`, `${status}.done`));
+  }
+
+  #statusPath(name: string): string {
+    return this.#member.walPath("archive_status", name);
+  }
 }

@@ -7,9 +7,11 @@ import {
   type ManualClock,
   manualClock,
 } from "../../tests/kits/raft/http/clock_kit.ts";
-import { createCommandHandover } from "./archive_command.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { CommandHandover } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
-import type { BackupMember, ServingCopy } from "./member.ts";
+import { BackupMember, type ServingCopy } from "./member.ts";
 
 const SEGMENT = 16 * 1024 ** 2;
 const HEAD = 42;
@@ -51,35 +53,26 @@ interface Primary extends AsyncDisposable {
   refuse(name: string): void;
 }
 
-function fakeMember(dataDir: string, world: World): BackupMember {
-  const { epoch } = COPY;
-  return {
-    config: {
-      node: { id: 1 },
-      postgresql: { dataDir },
-      backup: { maxBacklogBytes: 20 * SEGMENT },
-    },
-    ha: {
-      clock: world.clock,
-      state: () => ({ phase: { kind: "open", epoch } }),
-      reports: {
-        report: () => ({ primary: { epoch, open: true } }),
-        isLost: () => false,
-      },
-    },
-    instance: {
-      query: () =>
-        Promise.resolve([{
-          ...world.stats,
-          pid: null,
-          mode: world.mode,
-          lsn: formatLsn(HEAD * SEGMENT + 8),
-        }]),
-    },
+async function memberIn(dataDir: string, world: World): Promise<BackupMember> {
+  const { local, sql } = await idleNode([
+    `--postgresql-data-dir=${dataDir}`,
+    `--backup-max-backlog=${20 * SEGMENT}`,
+  ]);
+  Object.assign(local, { clock: world.clock });
+  const query = (): Promise<unknown[]> =>
+    Promise.resolve([{
+      ...world.stats,
+      pid: null,
+      mode: world.mode,
+      lsn: formatLsn(HEAD * SEGMENT + 8),
+    }]);
+  const postgres = { instance: { query } } as unknown as LocalPostgres;
+  return Object.assign(new BackupMember(sql.context.ha, postgres), {
+    roleIn: () => "primary",
     state: () => world,
     propose: ({ progress }: { progress: World["command"] }) =>
       Promise.resolve(world.command = progress),
-  } as unknown as BackupMember;
+  });
 }
 
 async function newPrimary(command: World["command"]): Promise<Primary> {
@@ -104,15 +97,12 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
       world.missing.has(name) ? null : new TextEncoder().encode(name),
     );
   };
-  const step = createCommandHandover(
-    fakeMember(root, world),
-    { read } as WalBacklog,
-  );
+  const handover = new CommandHandover(await memberIn(root, world), { read });
   return {
     world,
     path,
     round: async () => {
-      await step(COPY);
+      await handover.run(COPY);
       return (await listNames(status(""))).flatMap((name) =>
         /(.*)\.ready$/.exec(name)?.[1] ?? []
       ).sort();

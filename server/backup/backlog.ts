@@ -12,6 +12,7 @@ import {
 } from "../../base/mod.ts";
 import {
   backlogStartLsn,
+  type Bytes,
   hasOwnWalPages,
   headOfHistory,
   timelineOfSegment,
@@ -29,11 +30,7 @@ import { BACKLOG_DIRECTORY } from "../platform/os/data_directory.ts";
 import {
   archivingMembers,
   type BackupMember,
-  queryOwnServer,
-  queryWalEnd,
-  readyTargetOf,
   type ServingCopy,
-  servingRoleOf,
 } from "./member.ts";
 
 /** A segment is normally archived sooner, and is never copied. */
@@ -43,32 +40,6 @@ const MAX_SAVES_PER_ROUND = 16;
 /** The backlog must never fill the disk: it does not grow below the first, and shrinks below the second. */
 const FREE_BYTES = { toGrow: 512 * 1024 ** 2, toStay: 256 * 1024 ** 2 };
 const SAVED_NAME = /^\d+-([0-9A-F]{24})$/;
-
-type Bytes = Uint8Array<ArrayBuffer>;
-
-/**
- * The WAL that an archiver still needs. A slot keeps it in `pg_wal` at first. What has to wait is saved outside the
- * data directory, where it outlasts a rewind and a clone.
- */
-export interface WalBacklog {
-  /** Saves and releases segments, as the cluster's state says. */
-  keep(copy: ServingCopy): Promise<void>;
-  /** Reads WAL that a copy has reached, here or from another member; null if nobody gives it. */
-  read(copy: ServingCopy, range: WalRange): Promise<Bytes | null>;
-  /** Reads a finished segment for another member. */
-  serve(name: string): Promise<Bytes | null>;
-}
-
-interface Backlog {
-  readonly member: BackupMember;
-  readonly directory: string;
-  /** The copy of the last round, and its unfinished segment. */
-  last: { readonly copy: ServingCopy; readonly head: number } | null;
-  /** When to save each segment that waits, and whether that has failed before. */
-  waiting: Map<number, { readonly dueMs: number; readonly isMissing: boolean }>;
-  /** False once it is known that nothing is kept. */
-  mayKeep: boolean;
-}
 
 /** The range of a whole segment of a copy's history. */
 export function wholeSegmentOf(
@@ -113,73 +84,13 @@ async function readRange(
   return isWhole && hasOwnWalPages(bytes, startLsn) ? bytes : null;
 }
 
-async function readHere(
-  { member, directory }: Backlog,
-  copy: ServingCopy,
-  range: WalRange,
-): Promise<Bytes | null> {
-  const bytes = await readRange(
-    join(member.config.postgresql.dataDir, "pg_wal", walFileOf(copy, range)),
-    copy,
-    range,
-  );
-  // A copy that does not serve may be in the middle of a rewind.
-  const isServing =
-    servingRoleOf(member, member.config.node.id, copy.epoch) !== null;
-  return bytes && isServing
-    ? bytes
-    : await readRange(join(directory, savedNameOf(copy, range)), copy, range);
-}
-
-async function readAnywhere(
-  backlog: Backlog,
-  copy: ServingCopy,
-  range: WalRange,
-): Promise<Bytes | null> {
-  const { ha, config, download } = backlog.member;
-  const here = await readHere(backlog, copy, range);
-  if (here || range.endLsn - range.startLsn < copy.segmentBytes) return here;
-  for (const id of archivingMembers(ha.state())) {
-    if (id === config.node.id || ha.reports.isLost(id)) continue;
-    const bytes = new Uint8Array(copy.segmentBytes);
-    let length = 0;
-    try {
-      for await (const chunk of download(id, savedNameOf(copy, range))) {
-        bytes.set(chunk, length);
-        length += chunk.length;
-      }
-    } catch {
-      // That member does not have it.
-    }
-    if (length === bytes.length && hasOwnWalPages(bytes, range.startLsn)) {
-      return bytes;
-    }
-  }
-  return null;
-}
-
-async function serve(backlog: Backlog, name: string): Promise<Bytes | null> {
-  const [, file] = SAVED_NAME.exec(name) ?? [];
-  if (file === undefined) return null;
-  const saved = await nullIfMissing(
-    Deno.readFile(join(backlog.directory, name)),
-  );
-  if (saved || backlog.last === null) return saved;
-  const { copy, head } = backlog.last;
-  const segment = segmentOfName(file, copy.segmentBytes);
-  const range = wholeSegmentOf(copy, segment);
-  return segment < head && savedNameOf(copy, range) === name
-    ? await readHere(backlog, copy, range)
-    : null;
-}
-
 /** The finished segments to keep. PostgreSQL itself keeps those that its own `archive_command` waits for. */
 function wantedSegments(
-  { config, state }: BackupMember,
+  member: BackupMember,
   copy: ServingCopy,
   endLsn: Lsn,
 ): number[] {
-  const { archive, command } = state();
+  const { archive, command } = member.state();
   const numberOf = (lsn = Infinity): number =>
     segmentOf(lsn, copy.segmentBytes);
   const commandEnd = copy.role === "primary"
@@ -192,7 +103,11 @@ function wantedSegments(
   const first = Math.max(
     Math.min(own, users),
     numberOf(
-      backlogStartLsn(endLsn, config.backup.maxBacklogBytes, copy.segmentBytes),
+      backlogStartLsn(
+        endLsn,
+        member.node.config.backup.maxBacklogBytes,
+        copy.segmentBytes,
+      ),
     ),
   );
   return [...numbersBetween(first, numberOf(endLsn))].filter((segment) =>
@@ -200,10 +115,13 @@ function wantedSegments(
   );
 }
 
-/** Makes the slot keep the WAL from a position on; with null, drops it. */
-async function moveSlot(member: BackupMember, lsn: Lsn | null): Promise<void> {
+/** Makes the slot keep the WAL from a position on. With 0 it only makes sure that the slot exists; null drops it. */
+export async function moveSlot(
+  member: BackupMember,
+  lsn: Lsn | null,
+): Promise<void> {
   const run = <T>(text: string, ...more: string[]): Promise<T[]> =>
-    queryOwnServer(member, text, ARCHIVE_SLOT, ...more);
+    member.query(text, ARCHIVE_SLOT, ...more);
   const [slot] = await run<{ lsn: string | null }>(
     "select case when wal_status <> 'lost' then restart_lsn::pg_catalog.text end as lsn from pg_catalog.pg_replication_slots where slot_name = $1",
   );
@@ -223,121 +141,185 @@ async function moveSlot(member: BackupMember, lsn: Lsn | null): Promise<void> {
   }
 }
 
-/** Makes sure that the slot exists, so that no checkpoint removes the current segment. */
-export function holdWal(member: BackupMember): Promise<void> {
-  return moveSlot(member, 0);
-}
+/**
+ * The WAL that an archiver still needs. A slot keeps it in `pg_wal` at first. What has to wait is saved outside the
+ * data directory, where it outlasts a rewind and a clone.
+ */
+export class WalBacklog {
+  readonly #member: BackupMember;
+  readonly #directory: string;
+  /** The copy of the last round, and its unfinished segment. */
+  #last: { readonly copy: ServingCopy; readonly head: number } | null = null;
+  /** When to save each segment that waits, and whether that has failed before. */
+  #waiting = new Map<
+    number,
+    { readonly dueMs: number; readonly isMissing: boolean }
+  >();
+  /** False once it is known that nothing is kept. */
+  #mayKeep = true;
 
-/** Removes the saved segments that are not wanted, and returns the others. */
-async function release(
-  { directory }: Backlog,
-  copy: ServingCopy,
-  head: number,
-  wanted: ReadonlySet<number>,
-): Promise<Set<number>> {
-  const kept = new Set<number>();
-  for (const name of await listNames(directory)) {
-    const segment = segmentOfName(
-      SAVED_NAME.exec(name)?.[1] ?? "",
-      copy.segmentBytes,
-    );
-    // A rewound copy may not have replayed as far as it had before.
-    const isWanted = (wanted.has(segment) || segment >= head) &&
-      name === savedNameOf(copy, wholeSegmentOf(copy, segment));
-    if (
-      isWanted &&
-      (kept.size > 0 || await freeBytesAt(directory) >= FREE_BYTES.toStay)
-    ) kept.add(segment);
-    else await removeIfThere(join(directory, name));
+  constructor(member: BackupMember) {
+    this.#member = member;
+    this.#directory = join(member.node.config.node.dataDir, BACKLOG_DIRECTORY);
   }
-  return kept;
-}
 
-async function saveDue(backlog: Backlog, copy: ServingCopy): Promise<void> {
-  const { member: { ha: { clock }, signal }, directory, waiting } = backlog;
-  const due = [...waiting].filter(([, { dueMs }]) => dueMs <= clock.nowMs())
-    .slice(0, MAX_SAVES_PER_ROUND);
-  for (const [segment] of due) {
-    if (signal.aborted || await freeBytesAt(directory) < FREE_BYTES.toGrow) {
+  /** Saves and releases segments, as the cluster's state says. */
+  async keep(copy: ServingCopy): Promise<void> {
+    const member = this.#member;
+    const { archive, command } = member.state();
+    if (!archive && !command) {
+      // The primary makes the slot before it begins an archive.
+      if (member.readyTarget()) this.#mayKeep = true;
+      else if (this.#mayKeep) await this.#keepNothing();
       return;
     }
-    const range = wholeSegmentOf(copy, segment);
-    const bytes = await readAnywhere(backlog, copy, range);
-    if (bytes === null) {
-      waiting.set(segment, {
-        dueMs: clock.nowMs() + RETRY_MISSING_MS,
-        isMissing: true,
-      });
-      continue;
+    this.#mayKeep = true;
+    // Until the new primary has resumed the archive, its position may be on another history.
+    if (archive && archive.epoch !== copy.epoch) return;
+    const endLsn = await member.walEnd(copy);
+    const head = segmentOf(endLsn, copy.segmentBytes);
+    this.#last = { copy, head };
+    const wanted = wantedSegments(member, copy, endLsn);
+    const saved = await this.#release(copy, head, new Set(wanted));
+    const fresh = {
+      dueMs: member.node.clock.nowMs() + SAVE_AFTER_MS,
+      isMissing: false,
+    };
+    this.#waiting = new Map(
+      wanted.filter((one) => !saved.has(one)).map((
+        one,
+      ) => [one, this.#waiting.get(one) ?? fresh]),
+    );
+    const [held = head] =
+      [...this.#waiting].find(([, { isMissing }]) => !isMissing) ?? [];
+    const hasRoom = held === head ||
+      await freeBytesAt(member.walPath()) >= FREE_BYTES.toStay;
+    try {
+      await moveSlot(member, (hasRoom ? held : head) * copy.segmentBytes);
+    } finally {
+      await this.#saveDue(copy);
     }
-    await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-    await writePrivateFile(join(directory, savedNameOf(copy, range)), bytes);
-    waiting.delete(segment);
   }
-}
 
-async function keepNothing(backlog: Backlog): Promise<void> {
-  const { member, directory } = backlog;
-  if (
-    await pathExists(
-      join(member.config.postgresql.dataDir, "pg_replslot", ARCHIVE_SLOT),
-    )
-  ) await moveSlot(member, null);
-  await removeIfThere(directory);
-  backlog.mayKeep = false;
-}
-
-async function keep(backlog: Backlog, copy: ServingCopy): Promise<void> {
-  const { member } = backlog;
-  const { archive, command } = member.state();
-  if (!archive && !command) {
-    // The primary makes the slot before it begins an archive.
-    if (readyTargetOf(member)) backlog.mayKeep = true;
-    else if (backlog.mayKeep) await keepNothing(backlog);
-    return;
+  /** Reads WAL that a copy has reached, here or from another member; null if nobody gives it. */
+  async read(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+    const { ha, node } = this.#member;
+    const here = await this.#readHere(copy, range);
+    if (here || range.endLsn - range.startLsn < copy.segmentBytes) return here;
+    for (const id of archivingMembers(ha.state())) {
+      if (id === node.id || ha.reports.isLost(id)) continue;
+      const bytes = new Uint8Array(copy.segmentBytes);
+      let length = 0;
+      try {
+        for await (
+          const chunk of node.download(
+            id,
+            savedNameOf(copy, range),
+            node.signal,
+          )
+        ) {
+          bytes.set(chunk, length);
+          length += chunk.length;
+        }
+      } catch {
+        // That member does not have it.
+      }
+      if (length === bytes.length && hasOwnWalPages(bytes, range.startLsn)) {
+        return bytes;
+      }
+    }
+    return null;
   }
-  backlog.mayKeep = true;
-  // Until the new primary has resumed the archive, its position may be on another history.
-  if (archive && archive.epoch !== copy.epoch) return;
-  const endLsn = await queryWalEnd(member, copy);
-  const head = segmentOf(endLsn, copy.segmentBytes);
-  backlog.last = { copy, head };
-  const wanted = wantedSegments(member, copy, endLsn);
-  const saved = await release(backlog, copy, head, new Set(wanted));
-  const fresh = {
-    dueMs: member.ha.clock.nowMs() + SAVE_AFTER_MS,
-    isMissing: false,
-  };
-  backlog.waiting = new Map(
-    wanted.filter((one) => !saved.has(one)).map((
-      one,
-    ) => [one, backlog.waiting.get(one) ?? fresh]),
-  );
-  const [held = head] =
-    [...backlog.waiting].find(([, { isMissing }]) => !isMissing) ?? [];
-  const hasRoom = held === head ||
-    await freeBytesAt(join(member.config.postgresql.dataDir, "pg_wal")) >=
-      FREE_BYTES.toStay;
-  try {
-    await moveSlot(member, (hasRoom ? held : head) * copy.segmentBytes);
-  } finally {
-    await saveDue(backlog, copy);
-  }
-}
 
-/** Creates a member's backlog. */
-export function createWalBacklog(member: BackupMember): WalBacklog {
-  const directory = join(member.config.node.dataDir, BACKLOG_DIRECTORY);
-  const backlog: Backlog = {
-    member,
-    directory,
-    last: null,
-    waiting: new Map(),
-    mayKeep: true,
-  };
-  return {
-    keep: (copy) => keep(backlog, copy),
-    read: (copy, range) => readAnywhere(backlog, copy, range),
-    serve: (name) => serve(backlog, name),
-  };
+  /** Reads a finished segment for another member. */
+  async serve(name: string): Promise<Bytes | null> {
+    const [, file] = SAVED_NAME.exec(name) ?? [];
+    if (file === undefined) return null;
+    const saved = await nullIfMissing(
+      Deno.readFile(join(this.#directory, name)),
+    );
+    if (saved || this.#last === null) return saved;
+    const { copy, head } = this.#last;
+    const segment = segmentOfName(file, copy.segmentBytes);
+    const range = wholeSegmentOf(copy, segment);
+    return segment < head && savedNameOf(copy, range) === name
+      ? await this.#readHere(copy, range)
+      : null;
+  }
+
+  async #readHere(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+    const bytes = await readRange(
+      this.#member.walPath(walFileOf(copy, range)),
+      copy,
+      range,
+    );
+    // A copy that does not serve may be in the middle of a rewind.
+    if (bytes && this.#member.roleIn(copy.epoch)) return bytes;
+    return await readRange(
+      join(this.#directory, savedNameOf(copy, range)),
+      copy,
+      range,
+    );
+  }
+
+  /** Removes the saved segments that are not wanted, and returns the others. */
+  async #release(
+    copy: ServingCopy,
+    head: number,
+    wanted: ReadonlySet<number>,
+  ): Promise<Set<number>> {
+    const kept = new Set<number>();
+    for (const name of await listNames(this.#directory)) {
+      const segment = segmentOfName(
+        SAVED_NAME.exec(name)?.[1] ?? "",
+        copy.segmentBytes,
+      );
+      // A rewound copy may not have replayed as far as it had before.
+      const isWanted = (wanted.has(segment) || segment >= head) &&
+        name === savedNameOf(copy, wholeSegmentOf(copy, segment));
+      if (
+        isWanted &&
+        (kept.size > 0 ||
+          await freeBytesAt(this.#directory) >= FREE_BYTES.toStay)
+      ) kept.add(segment);
+      else await removeIfThere(join(this.#directory, name));
+    }
+    return kept;
+  }
+
+  async #saveDue(copy: ServingCopy): Promise<void> {
+    const { clock, signal } = this.#member.node;
+    const due = [...this.#waiting].filter(([, { dueMs }]) =>
+      dueMs <= clock.nowMs()
+    );
+    for (const [segment] of due.slice(0, MAX_SAVES_PER_ROUND)) {
+      if (
+        signal.aborted || await freeBytesAt(this.#directory) < FREE_BYTES.toGrow
+      ) return;
+      const range = wholeSegmentOf(copy, segment);
+      const bytes = await this.read(copy, range);
+      if (bytes === null) {
+        this.#waiting.set(segment, {
+          dueMs: clock.nowMs() + RETRY_MISSING_MS,
+          isMissing: true,
+        });
+        continue;
+      }
+      await Deno.mkdir(this.#directory, { recursive: true, mode: 0o700 });
+      await writePrivateFile(
+        join(this.#directory, savedNameOf(copy, range)),
+        bytes,
+      );
+      this.#waiting.delete(segment);
+    }
+  }
+
+  async #keepNothing(): Promise<void> {
+    const { dataDir } = this.#member.node.config.postgresql;
+    if (await pathExists(join(dataDir, "pg_replslot", ARCHIVE_SLOT))) {
+      await moveSlot(this.#member, null);
+    }
+    await removeIfThere(this.#directory);
+    this.#mayKeep = false;
+  }
 }

@@ -14,7 +14,7 @@ import {
   writeAll,
   writeBytes,
 } from "../../base/mod.ts";
-import type { ObjectStore } from "../../pg/archive/mod.ts";
+import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 
 const TIMEOUT_MS = 60_000;
 /** Objects are written here, and linked to their keys when they are whole. */
@@ -124,7 +124,7 @@ function removeOldDrafts(root: string): Promise<void> {
   });
 }
 
-async function readFile(path: string): Promise<Uint8Array<ArrayBuffer>> {
+async function readFile(path: string): Promise<Bytes> {
   if (!(await Deno.lstat(path)).isFile) {
     throw new Error(`${basename(path)} is no regular file`);
   }
@@ -217,7 +217,7 @@ export async function readTransfer(
   stream: ReadableStream<Uint8Array>,
   signal: AbortSignal,
   onProgress: () => void = () => {},
-): Promise<Uint8Array<ArrayBuffer> | null> {
+): Promise<Bytes | null> {
   const writer = createByteWriter(new Uint8Array());
   const reader = stream.getReader();
   const cancel = (): Promise<void> => reader.cancel().catch(() => {});

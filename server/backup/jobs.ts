@@ -11,15 +11,23 @@ import {
   type BackupJob,
   backupKeys,
   type BaseBackup,
+  commonBackupPolicy,
   createJsonObject,
+  dueBackupTask,
+  expiredBackups,
+  failedBackupJobs,
   findBackup,
   headOfHistory,
   newestBackup,
+  oldestNeededLsn,
   planRestore,
   readArchiveContent,
   removeBackupObjects,
+  removeLateBackups,
+  removeNeedlessWal,
   timelineEndLsn,
   type WalArchive,
+  whyNotDelete,
 } from "../../pg/archive/mod.ts";
 import {
   type BackupProgress,
@@ -31,11 +39,22 @@ import {
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { type BackupMember, queryWalEnd, type ServingCopy } from "./member.ts";
-import type { BackupTarget } from "./target.ts";
-import type { TargetCheck } from "./target_check.ts";
+import {
+  archivingMembers,
+  type BackupMember,
+  type ServingCopy,
+} from "./member.ts";
+import type { BackupTarget, TargetCheck } from "./target.ts";
 
+/** A standby that has more to replay makes no backup. */
+const MAX_STANDBY_LAG_BYTES = 256 * 1024 ** 2;
+const CHECKPOINT_TIMEOUT_MS = 3_600_000;
+/** A job fails when its member has been away for this long. */
+const MEMBER_WAIT_MS = 15_000;
+const TAIL_CLEANUP_INTERVAL_MS = 15_000;
 const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
@@ -45,6 +64,131 @@ const LOG = logger("backup");
 /** The numbers of the sockets. Number 1 is that of a new database's first start. */
 const SOCKET_NUMBERS = { test: 2, preview: 3 };
 
+/** Prefers a standby. After a failure, such as too little room, the next member has its turn. */
+function chooseMember(
+  member: BackupMember,
+  archive: WalArchive,
+  { task }: BackupJob,
+): number {
+  const { ha, node } = member;
+  const replayed = (id: number): number =>
+    ha.reports.report(id)?.replayLsn ?? 0;
+  const standbys = archivingMembers(ha.state()).filter((id) => {
+    const report = member.state().targets[id];
+    return member.roleIn(archive.epoch, id) === "standby" &&
+      !ha.state().members.get(id)?.maintenance &&
+      report?.kind === "usable" && report.marker === archive.marker &&
+      archive.position.lsn - replayed(id) <= MAX_STANDBY_LAG_BYTES;
+  });
+  const failed = failedBackupJobs(
+    archive,
+    task.kind === "test" ? "test" : "backup",
+  ).map((job) => job.member);
+  return [...standbys, node.id].sort((a, b) =>
+    failed.lastIndexOf(a) - failed.lastIndexOf(b)
+  )[0] ?? node.id;
+}
+
+async function assign(
+  member: BackupMember,
+  copy: ServingCopy,
+  archive: WalArchive,
+  job: BackupJob,
+): Promise<void> {
+  const chosen = chooseMember(member, archive, job);
+  // A standby's backup starts at the last checkpoint that it has replayed.
+  if (job.task.kind !== "test" && chosen !== member.node.id) {
+    await member.local.instance.checkpoint({
+      timeoutMs: CHECKPOINT_TIMEOUT_MS,
+    });
+  }
+  await member.propose({
+    type: "assign",
+    epoch: copy.epoch,
+    id: job.id,
+    member: chosen,
+    checkpointLsn: await member.walEnd(copy),
+  });
+}
+
+/** What the primary does about jobs and old backups. */
+export class Scheduler {
+  readonly #member: BackupMember;
+  readonly #targets: TargetCheck;
+  /** When the member of the running job was last there. */
+  #seen = { job: "", atMs: 0 };
+  #removedLsn = 0;
+  #tailsDueMs = 0;
+
+  constructor(member: BackupMember, targets: TargetCheck) {
+    this.#member = member;
+    this.#targets = targets;
+  }
+
+  /** Starts, assigns and watches jobs, and lets backups expire. */
+  async run(copy: ServingCopy): Promise<void> {
+    const member = this.#member;
+    const { ha, node: { clock } } = member;
+    const { archive } = member.state();
+    if (archive?.epoch !== copy.epoch) return;
+    const job = activeBackupJob(archive);
+    const atMs = Date.now();
+    if (job === null) {
+      const policy = commonBackupPolicy(
+        member.state(),
+        archivingMembers(ha.state()),
+      );
+      if (policy === null) return;
+      const ids = expiredBackups(archive, policy, atMs);
+      if (ids.length > 0 && whyNotDelete(archive, ids) === null) {
+        return await member.propose({ type: "delete", ids });
+      }
+      const task = dueBackupTask(archive, policy, atMs);
+      if (task) await member.propose({ type: "request", task, atMs });
+      return;
+    }
+    if (job.state === "waiting") {
+      return await assign(member, copy, archive, job);
+    }
+    const isThere = ha.state().members.has(job.member) &&
+      ha.reports.report(job.member) !== null && !ha.reports.isLost(job.member);
+    if (isThere || this.#seen.job !== job.id) {
+      this.#seen = { job: job.id, atMs: clock.nowMs() };
+    }
+    if (clock.nowMs() - this.#seen.atMs >= MEMBER_WAIT_MS) {
+      await member.propose({
+        type: "fail",
+        id: job.id,
+        atMs,
+        text: `Node ${job.member} has gone`,
+      });
+    }
+  }
+
+  /** Removes the objects which the cluster's state no longer needs. */
+  async cleanUp({ epoch }: ServingCopy): Promise<void> {
+    const { archive } = this.#member.state();
+    if (archive?.epoch !== epoch || archive.trouble !== null) return;
+    const target = await this.#targets.require(archive);
+    const store = target.archive(archive.id);
+    for (const id of archive.garbage) {
+      await removeBackupObjects(store, id);
+      await target.confirm();
+      await this.#member.propose({ type: "removed", id });
+    }
+    const neededLsn = oldestNeededLsn(archive);
+    if (this.#removedLsn !== neededLsn) {
+      await removeNeedlessWal(store, archive, "wal");
+    }
+    this.#removedLsn = neededLsn;
+    const nowMs = this.#member.node.clock.nowMs();
+    if (nowMs < this.#tailsDueMs) return;
+    this.#tailsDueMs = nowMs + TAIL_CLEANUP_INTERVAL_MS;
+    await removeNeedlessWal(store, archive, "tail");
+    await removeLateBackups(store, archive);
+  }
+}
+
 /** A job on the member that runs it. */
 interface Work {
   readonly member: BackupMember;
@@ -53,7 +197,6 @@ interface Work {
   readonly target: BackupTarget;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
-  readonly servingCopy: () => Promise<ServingCopy | null>;
 }
 
 type Outcome = { readonly text: string; readonly backup: BaseBackup | null };
@@ -66,7 +209,7 @@ async function waitFor<T>(
 ): Promise<T> {
   onProgress(`Waiting for ${what}`);
   const found = await pollUntil(read, {
-    clock: member.ha.clock,
+    clock: member.node.clock,
     everyMs: POLL_MS,
     timeoutMs,
     signal,
@@ -84,16 +227,16 @@ async function waitFor<T>(
 
 async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
-  const { node, postgresql: { dataDir, superuser }, backup: { maxRate } } =
-    member.config;
+  const { postgresql: { dataDir, superuser }, backup: { maxRate } } =
+    member.node.config;
   const { history } = await waitFor(
     work,
     "the checkpoint to be replayed",
     REPLAY_WAIT_MS,
     async () => {
-      const copy = await work.servingCopy();
+      const copy = await member.servingCopy();
       return copy?.epoch === job.epoch &&
-          await queryWalEnd(member, copy) >= job.checkpointLsn
+          await member.walEnd(copy) >= job.checkpointLsn
         ? copy
         : null;
     },
@@ -101,14 +244,23 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   let storedBytes = 0;
   const store = target.archive(archive.id, (bytes) => storedBytes += bytes);
   const { id } = job;
-  const session = await member.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
+  const session = await member.local.instance.open({
+    timeoutMs: CONNECT_TIMEOUT_MS,
+  });
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => void session.end().catch(() => {}));
   const newest = newestBackup(archive);
   const copied = await copyBaseBackup({
-    ...{ id, store, dataDir, session, superuser, maxRate, signal, onProgress },
+    id,
+    store,
+    dataDir,
+    session,
+    superuser,
+    maxRate,
+    signal,
+    onProgress,
     requestedAtMs: job.createdAtMs,
-    major: member.binaries.major,
+    major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" || newest?.hasOldKey ? null : newest,
   }).finally(() => session.end());
@@ -125,8 +277,11 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
     },
   );
   const backup: BaseBackup = {
-    ...{ id, name, storedBytes, ...copied },
-    member: node.id,
+    id,
+    name,
+    storedBytes,
+    ...copied,
+    member: member.node.id,
     timeline: headOfHistory(history).timeline,
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, atMs),
@@ -188,7 +343,11 @@ async function testRestore(
       `The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`,
     );
   }
-  const site = { ...await temporarySiteOf(member, "test"), signal, onProgress };
+  const site = {
+    ...await temporarySiteOf(member.node.config, member.local, "test"),
+    signal,
+    onProgress,
+  };
   const manifest = await readPlannedManifest(plan);
   try {
     const { lsn } = await restoreDatabase(plan, manifest, site);
@@ -208,12 +367,12 @@ async function testRestore(
 }
 
 function whyAborted(
-  { state, ha }: BackupMember,
+  member: BackupMember,
   { id, task, epoch }: BackupJob,
 ): string | null {
-  const { archive } = state();
+  const { archive } = member.state();
   if (!archive || activeBackupJob(archive)?.id !== id) return "It was ended";
-  return task.kind === "test" || newestEpoch(ha.state()) === epoch
+  return task.kind === "test" || newestEpoch(member.ha.state()) === epoch
     ? null
     : "The primary has changed";
 }
@@ -227,7 +386,7 @@ async function supervise(
   let [text, reported] = ["", ""];
   const work: Work = {
     ...given,
-    signal: AbortSignal.any([member.signal, abort.signal]),
+    signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
   const running = task.kind === "test"
@@ -236,7 +395,7 @@ async function supervise(
   const settled = Promise.allSettled([running]);
   while (
     !await withTimeout(settled, {
-      clock: member.ha.clock,
+      clock: member.node.clock,
       timeoutMs: PROGRESS_INTERVAL_MS,
     })
   ) {
@@ -252,74 +411,55 @@ async function supervise(
   return await running;
 }
 
-/** Creates a member's step that runs the job which it was given. */
-export function createJobWorker(
+/** Runs the job that this member was given, if there is one. */
+export async function runOwnJob(
   member: BackupMember,
   targets: TargetCheck,
-  servingCopy: Work["servingCopy"],
-): () => Promise<void> {
-  const { propose, state } = member;
-  let isClean = false;
-  return async () => {
-    if (!isClean) {
-      await removeTemporaryCopy(
-        (await temporarySiteOf(member, "test")).dataDir,
-      );
-    }
-    isClean = true;
-    const { archive } = state();
-    const job = archive && activeBackupJob(archive);
-    if (!archive || job?.member !== member.config.node.id) return;
-    const { id } = job;
-    // A second run would mix its parts with those of the first.
-    await member.ha.confirm();
-    if (state().archive?.jobs.at(-1) !== job) return;
-    if (job.state === "running") {
-      return await propose({
-        type: "fail",
+): Promise<void> {
+  const { archive } = member.state();
+  const job = archive && activeBackupJob(archive);
+  if (!archive || job?.member !== member.node.id) return;
+  const { id } = job;
+  const fail = (text: string): Promise<void> =>
+    member.propose({ type: "fail", id, atMs: Date.now(), text });
+  // A second run would mix its parts with those of the first.
+  await member.ha.confirm();
+  if (member.state().archive?.jobs.at(-1) !== job) return;
+  if (job.state === "running") {
+    return await fail(`It was interrupted on node ${job.member}`);
+  }
+  await member.propose({ type: "progress", id, text: "Starting" });
+  try {
+    const outcome = await supervise({
+      member,
+      job,
+      archive,
+      target: await targets.require(archive),
+    });
+    await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
+    LOG.info(outcome.text);
+  } catch (error) {
+    if (member.node.signal.aborted) return;
+    const why = messageOf(error);
+    LOG.warning("A backup job has failed", { job: id, why });
+    await fail(why).catch(() => {});
+    // The primary may have removed its objects before the last ones came.
+    const hasFailed = member.state().archive?.jobs.some((one) =>
+      one.id === id && one.state === "failed"
+    );
+    if (hasFailed) {
+      await removeBackupObjects(
+        (await targets.require(archive)).archive(archive.id),
         id,
-        atMs: Date.now(),
-        text: `It was interrupted on node ${job.member}`,
-      });
-    }
-    await propose({ type: "progress", id, text: "Starting" });
-    try {
-      const outcome = await supervise({
-        member,
-        job,
-        archive,
-        servingCopy,
-        target: await targets.require(archive),
-      });
-      await propose({ type: "finish", id, atMs: Date.now(), ...outcome });
-      LOG.info(outcome.text);
-    } catch (error) {
-      if (member.signal.aborted) return;
-      const text = messageOf(error);
-      LOG.warning("A backup job has failed", { job: id, why: text });
-      await propose({ type: "fail", id, atMs: Date.now(), text }).catch(
-        () => {},
       );
-      // The primary may have removed its objects before the last ones came.
-      const hasFailed = state().archive?.jobs.some((one) =>
-        one.id === id && one.state === "failed"
-      );
-      if (hasFailed) {
-        await removeBackupObjects(
-          (await targets.require(archive)).archive(archive.id),
-          id,
-        );
-      }
     }
-  };
+  }
 }
 
 /** Where a node keeps a temporary copy: beside its data directory. */
 export async function temporarySiteOf(
-  { config, instance, binaries }: Pick<
-    BackupMember,
-    "config" | "instance" | "binaries"
-  >,
+  config: NodeConfig,
+  { instance, binaries }: LocalPostgres,
   use: "test" | "preview",
 ): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
   const socketDir = await instance.socketDir();

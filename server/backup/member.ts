@@ -42,24 +42,6 @@ export const KEY_ID_BYTES = 8;
 /** Random digits have about 16 different ones. Fewer than this were typed or repeated. */
 const MIN_DIFFERENT_DIGITS = 8;
 
-/** What the backup service needs of its node. */
-export interface BackupMember extends LocalPostgres {
-  readonly config: NodeConfig;
-  readonly ha:
-    & Pick<Ha, "state" | "reports" | "confirm">
-    & Pick<LocalNode, "clock">;
-  /** Aborted when the node stops. */
-  readonly signal: AbortSignal;
-  state(): ArchiveState;
-  /** Calls `listener` after changes. Returns a function that unsubscribes. */
-  onChange(listener: () => void): () => void;
-  /** False once this node was removed. */
-  isMember(): boolean;
-  /** Commits a command, or throws why it was refused. */
-  propose(command: ArchiveCommand): Promise<void>;
-  download(from: number, name: string): AsyncIterable<Uint8Array>;
-}
-
 /** The local PostgreSQL while it is the open primary, or streams in the open epoch. Its WAL is then that epoch's. */
 export interface ServingCopy {
   readonly role: "primary" | "standby";
@@ -76,85 +58,83 @@ export function archivingMembers({ members }: ClusterState): number[] {
   );
 }
 
-/** A member's role in an epoch, while that is open and the member serves. */
-export function servingRoleOf(
-  { ha }: BackupMember,
-  id: number,
-  epoch: number,
-): ServingCopy["role"] | null {
-  const { phase } = ha.state();
-  const report = ha.reports.report(id);
-  if (phase.kind !== "open" || phase.epoch !== epoch || ha.reports.isLost(id)) {
-    return null;
-  }
-  if (report?.primary?.epoch === epoch && report.primary.open) return "primary";
-  return report?.following?.epoch === epoch && report.following.streaming
-    ? "standby"
-    : null;
-}
+/** A data member as all steps of the backup service see it: its PostgreSQL, and the archive's state. */
+export class BackupMember {
+  readonly node: LocalNode;
+  #copy: ServingCopy | null = null;
 
-/** Returns a function that describes the local copy; null while it does not serve. Files are read once per epoch. */
-export function watchServingCopy(
-  member: BackupMember,
-): () => Promise<ServingCopy | null> {
-  const { ha, config: { node, postgresql: { dataDir } } } = member;
-  let known: ServingCopy | null = null;
-  return async () => {
-    const { phase } = ha.state();
-    const epoch = phase.kind === "open" ? phase.epoch : 0;
-    const role = servingRoleOf(member, node.id, epoch);
+  constructor(readonly ha: Ha, readonly local: LocalPostgres) {
+    this.node = ha.node;
+  }
+
+  state(): ArchiveState {
+    return this.node.state(ARCHIVE);
+  }
+
+  /** Commits a command, or throws why it was refused. */
+  async propose(command: ArchiveCommand): Promise<void> {
+    this.node.signal.throwIfAborted();
+    const result = await this.node.internal.propose(ARCHIVE, command);
+    if (result.kind === "refused") throw new Error(result.why);
+  }
+
+  /** A member's role in an epoch, while that is open and the member serves. */
+  roleIn(epoch: number, id = this.node.id): ServingCopy["role"] | null {
+    const { phase } = this.ha.state();
+    if (
+      phase.kind !== "open" || phase.epoch !== epoch ||
+      this.ha.reports.isLost(id)
+    ) return null;
+    const { primary, following } = this.ha.reports.report(id) ?? {};
+    if (primary?.epoch === epoch && primary.open) return "primary";
+    return following?.epoch === epoch && following.streaming ? "standby" : null;
+  }
+
+  /** Describes the local copy; null while it does not serve. Files are read once per epoch. */
+  async servingCopy(): Promise<ServingCopy | null> {
+    const epoch = openEpochOf(this.node.machine);
+    const role = this.roleIn(epoch);
     if (role === null) return null;
-    if (known?.epoch === epoch) return known;
+    if (this.#copy?.epoch === epoch) return this.#copy;
     const { timeline } = present(
-      grantOf(ha.state(), epoch),
+      grantOf(this.ha.state(), epoch),
       "the open epoch's grant",
     );
-    const control = await readControl(dataDir);
+    const control = await readControl(this.node.config.postgresql.dataDir);
     const history = parseWalHistory(
       timeline,
-      await Deno.readTextFile(
-        join(dataDir, "pg_wal", historyFileName(timeline)),
-      ),
+      await Deno.readTextFile(this.walPath(historyFileName(timeline))),
     );
     if (typeof control === "string" || history.length < 2) return null;
-    return known = {
-      role,
-      epoch,
-      history,
-      systemId: control.systemId,
-      segmentBytes: control.segmentBytes,
-    };
-  };
-}
+    const { systemId, segmentBytes } = control;
+    return this.#copy = { role, epoch, history, systemId, segmentBytes };
+  }
 
-/** Runs a short statement, on a connection that the agent does not wait for. */
-export function queryOwnServer<T>(
-  { instance }: BackupMember,
-  text: string,
-  ...params: string[]
-): Promise<T[]> {
-  return instance.query<T>(text, params, { connection: "waits" });
-}
+  walPath(...names: string[]): string {
+    return join(this.node.config.postgresql.dataDir, "pg_wal", ...names);
+  }
 
-/** How far a copy has flushed or replayed the WAL of its epoch. */
-export async function queryWalEnd(
-  member: BackupMember,
-  { epoch, role }: ServingCopy,
-): Promise<Lsn> {
-  const [row] = await queryOwnServer<{ lsn: string }>(member, WAL_END_QUERY);
-  if (servingRoleOf(member, member.config.node.id, epoch) !== role) {
+  /** Runs a short statement, on a connection that the agent does not wait for. */
+  query<T>(text: string, ...params: string[]): Promise<T[]> {
+    return this.local.instance.query(text, params, { connection: "waits" });
+  }
+
+  /** How far a copy has flushed or replayed the WAL of its epoch. */
+  async walEnd({ epoch, role }: ServingCopy): Promise<Lsn> {
+    const [row] = await this.query<{ lsn: string }>(WAL_END_QUERY);
+    if (this.roleIn(epoch) === role) return requireLsn(row?.lsn);
     throw new Error(`This node no longer serves in epoch ${epoch}`);
   }
-  return requireLsn(row?.lsn);
-}
 
-/** This member's target, if all archiving members can use it; else null. */
-export function readyTargetOf(
-  { state, ha, config }: BackupMember,
-): Pick<WalArchive, "target" | "marker"> | null {
-  const own = state().targets[config.node.id];
-  const problems = targetProblems(state(), archivingMembers(ha.state()));
-  return own?.kind === "usable" && problems.length === 0 ? own : null;
+  /** This member's target, if all archiving members can use it; else null. */
+  readyTarget(): Pick<WalArchive, "target" | "marker"> | null {
+    const own = this.state().targets[this.node.id];
+    const problems = targetProblems(
+      this.state(),
+      archivingMembers(this.ha.state()),
+    );
+    return own?.kind === "usable" && problems.length === 0 ? own : null;
+  }
 }
 
 /** The keys that a node finds on its machine. */

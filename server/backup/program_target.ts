@@ -1,5 +1,7 @@
 import {
   type Clock,
+  followText,
+  killGroup,
   messageOf,
   removeIfThere,
   systemClock,
@@ -7,7 +9,7 @@ import {
   withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
-import type { ObjectStore } from "../../pg/archive/mod.ts";
+import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import { readTransfer, slowestTransferMs } from "./directory_target.ts";
 
 /** "The key is taken" for put, and "no such key" otherwise. Shells, signals, curl, rsync and ssh use other codes. */
@@ -44,58 +46,21 @@ function errorOf(
   );
 }
 
-/** Keeps the end of stderr. A child of the program, such as a shared ssh connection, may hold it open for long. */
-function followStderr(
-  stream: ReadableStream<Uint8Array>,
-  { clock, signal }: Target,
-): AsyncDisposable & { lastLine(): Promise<string> } {
-  const reader = stream.getReader();
-  const decoder = new TextDecoder();
-  let tail = "";
-  const reading = (async () => {
-    for (
-      let next = await reader.read();
-      !next.done;
-      next = await reader.read()
-    ) {
-      tail += decoder.decode(next.value, { stream: true });
-      tail = tail.slice(-MAX_STDERR_CHARACTERS);
-    }
-  })().catch(() => {});
-  return {
-    async lastLine(): Promise<string> {
-      await withTimeout(reading, {
-        clock,
-        signal,
-        timeoutMs: STDERR_TIMEOUT_MS,
-      });
-      return tail.trim().split("\n").at(-1)?.replace(/\p{Cc}/gu, " ") ?? "";
-    },
-    [Symbol.asyncDispose]: () => reader.cancel().catch(() => {}),
-  };
-}
-
-function killGroup({ pid }: Deno.ChildProcess): void {
-  try {
-    Deno.kill(-pid, "SIGKILL");
-  } catch {
-    // All of it has exited, or runs as another user.
-  }
-}
-
 async function runToEnd(
   target: Target,
   { verb, key }: Call,
   inputFile: string | null,
   deadline: AbortSignal,
-): Promise<Uint8Array<ArrayBuffer> | null> {
+): Promise<Bytes | null> {
   deadline.throwIfAborted();
   const { program, args } = withNormalPriority("/bin/sh", [
     "-c",
     ...(inputFile === null
       ? ['exec "$@"', "sh"]
       : [WITH_INPUT, "sh", inputFile]),
-    ...[target.program, verb, key],
+    target.program,
+    verb,
+    key,
   ]);
   const hasOutput = verb === "get" || verb === "list";
   const child = new Deno.Command(program, {
@@ -106,7 +71,10 @@ async function runToEnd(
     stdout: hasOutput ? "piped" : "null",
     stderr: "piped",
   }).spawn();
-  await using stderr = followStderr(child.stderr, target);
+  await using stderr = followText(
+    child.stderr,
+    (text) => text.slice(-MAX_STDERR_CHARACTERS),
+  );
   const ended = Promise.all([
     hasOutput
       ? readTransfer(child.stdout, deadline).then((bytes) => {
@@ -131,7 +99,8 @@ async function runToEnd(
   );
   if (code === 0) return output;
   if (code === DECLINED && verb !== "list") return null;
-  const said = await stderr.lastLine();
+  const tail = await stderr.text({ ...target, timeoutMs: STDERR_TIMEOUT_MS });
+  const said = tail.slice(tail.lastIndexOf("\n") + 1).replace(/\p{Cc}/gu, " ");
   throw new Error(`exit code ${code}${said === "" ? "" : `, "${said}"`}`);
 }
 
@@ -139,7 +108,7 @@ async function runToEnd(
 async function run(
   target: Target,
   call: Call,
-): Promise<Uint8Array<ArrayBuffer> | null> {
+): Promise<Bytes | null> {
   const { clock, signal } = target;
   const { verb, input } = call;
   const sizeBytes = verb === "get" ? LARGEST_OBJECT_BYTES : input?.length ?? 0;

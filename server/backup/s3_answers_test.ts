@@ -8,8 +8,7 @@ import {
 } from "../../tests/kits/certificates/mod.ts";
 import { createPatientClock } from "../../tests/kits/server/store/mod.ts";
 import { MAX_TRANSFER_BYTES } from "./directory_target.ts";
-import type { S3StoreOptions } from "./s3_request.ts";
-import { createS3Store } from "./s3_target.ts";
+import { createS3Store, type S3StoreOptions } from "./s3_target.ts";
 
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 

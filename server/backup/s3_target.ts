@@ -1,19 +1,27 @@
-import { backoffMs, type Clock, pause, systemClock } from "../../base/mod.ts";
-import type { ObjectStore } from "../../pg/archive/mod.ts";
+import { createHash, createHmac } from "node:crypto";
 import {
-  explainS3Response,
-  finalS3Failure,
-  NOT_S3,
-  s3ErrorField,
-  type S3Failure,
-  type S3Request,
-  type S3Response,
-  type S3Session,
-  type S3StoreOptions,
-  sendS3Request,
-  xmlTexts,
-} from "./s3_request.ts";
+  backoffMs,
+  type Clock,
+  pause,
+  systemClock,
+  tlsErrorCodeOf,
+  withDeadline,
+} from "../../base/mod.ts";
+import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readSecretFile } from "../platform/config/secret_file.ts";
+import {
+  MAX_TRANSFER_BYTES,
+  readTransfer,
+  slowestTransferMs,
+} from "./directory_target.ts";
 
+/** How long a server may send nothing, not counting the time for an upload. */
+const SILENCE_TIMEOUT_MS = 15_000;
+const REQUEST_TIMEOUT_MS = slowestTransferMs(MAX_TRANSFER_BYTES);
+const MAX_ERROR_BYTES = 16_384;
+/** Some servers refuse a wrong clock as they refuse missing rights. S3 allows this much. */
+const MAX_SKEW_MINUTES = 15;
 const MAX_TRIES = 5;
 const MAX_TIMEOUTS = 2;
 const RETRY_DELAY = { firstMs: 100, maxMs: 800 };
@@ -21,6 +29,470 @@ const MAX_PAGES = 5000;
 const MAX_NAMES = 2_000_000;
 /** A smaller upload fits into the buffers of the sockets. */
 const LARGE_UPLOAD_BYTES = 65_536;
+
+/** Where a bucket is, and how to get in. */
+export interface S3StoreOptions {
+  readonly bucket: string;
+  /** Empty, or like `a/b`. */
+  readonly prefix: string;
+  /** A URL; null for AWS. */
+  readonly endpoint: string | null;
+  readonly region: string;
+  /** Further trusted CAs, in PEM format. */
+  readonly caCerts: readonly string[];
+  /** Called for each request, so that renewed credentials count at once. */
+  readonly credentials: () => Promise<S3Credentials>;
+  /** Ends all calls. */
+  readonly signal: AbortSignal;
+}
+
+/** What the requests of one store share. */
+interface S3Session extends S3StoreOptions {
+  readonly base: URL;
+  readonly client: Deno.HttpClient;
+  readonly clock: Clock;
+}
+
+/** A request to a bucket. */
+interface S3Request {
+  readonly method: "GET" | "PUT" | "DELETE";
+  /** With the prefix; null for the bucket itself. */
+  readonly key: string | null;
+  readonly query?: Readonly<Record<string, string>>;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly body?: Bytes;
+}
+
+function urlOf(
+  { base, bucket }: S3Session,
+  { key, query = {} }: S3Request,
+): URL {
+  const url = new URL(base.origin);
+  const parts = [bucket, ...key?.split("/") ?? []].map(encodeForS3);
+  url.pathname = [base.pathname.replace(/\/+$/, ""), ...parts].join("/");
+  url.search = Object.entries(query).map(([name, value]) =>
+    `${name}=${encodeForS3(value)}`
+  ).sort().join("&");
+  return url;
+}
+
+async function fetchWhole(
+  { client, clock }: S3Session,
+  url: URL,
+  init: RequestInit & { readonly body: Bytes | null },
+  deadline: AbortSignal,
+): Promise<S3Response | S3Failure> {
+  const controller = new AbortController();
+  const signal = AbortSignal.any([controller.signal, deadline]);
+  const abort = (): void => controller.abort();
+  let timer = clock.after(
+    SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0),
+    abort,
+  );
+  const onProgress = (): void => {
+    timer.cancel();
+    timer = clock.after(SILENCE_TIMEOUT_MS, abort);
+  };
+  try {
+    const { status, headers, body: stream } = await fetch(url, {
+      ...init,
+      client,
+      signal,
+      redirect: "manual",
+    });
+    onProgress();
+    const body = stream
+      ? await readTransfer(stream, signal, onProgress)
+      : new Uint8Array();
+    return body ? { kind: "response", status, headers, body } : refusal(
+      "a response is too large",
+      "check that only pgraft writes under the prefix",
+    );
+  } catch (error) {
+    if (!signal.aborted) return explainS3FetchError(error);
+    return {
+      kind: "timeout",
+      why: "the server does not answer in time",
+      advice: "check the endpoint, the network and the server's load",
+    };
+  } finally {
+    timer.cancel();
+  }
+}
+
+/** Signs and sends a request once. Rejects only if the store has ended or the credentials can't be read. */
+async function sendS3Request(
+  session: S3Session,
+  request: S3Request,
+): Promise<S3Response | S3Failure> {
+  const { clock, region, signal } = session;
+  const { method, body = null, headers = {} } = request;
+  signal.throwIfAborted();
+  const url = urlOf(session, request);
+  const credentials = await session.credentials();
+  if (
+    /[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))
+  ) {
+    return refusal(
+      "the access key or the session token has a space or a strange character",
+      "correct the credentials",
+    );
+  }
+  const signed = await signAwsRequest({
+    method,
+    url,
+    headers,
+    body,
+    region,
+    service: "s3",
+  }, credentials);
+  const init = {
+    method,
+    body,
+    headers: { ...signed, "accept-encoding": "identity" },
+  };
+  const result = await withDeadline(
+    clock,
+    REQUEST_TIMEOUT_MS,
+    signal,
+    (deadline) => fetchWhole(session, url, init, deadline),
+  );
+  signal.throwIfAborted();
+  return result;
+}
+
+/** A whole response. */
+interface S3Response {
+  readonly kind: "response";
+  readonly status: number;
+  readonly headers: Headers;
+  readonly body: Bytes;
+}
+
+/** Why a request failed. Another try can help unless it is `final`. */
+interface S3Failure {
+  readonly kind: "final" | "busy" | "broken" | "timeout";
+  readonly why: string;
+  readonly advice: string;
+}
+
+/** Describes a failure that another try would repeat. */
+function refusal(why: string, advice: string): S3Failure {
+  return { kind: "final", why, advice };
+}
+
+/** The failure for a response that S3 would never give. */
+const NOT_S3: S3Failure = refusal(
+  "the server does not answer as S3 does",
+  "check that the endpoint is that of the S3 API, without the bucket's name",
+);
+
+const ENTITIES: Readonly<Record<string, string>> = {
+  amp: "&",
+  lt: "<",
+  gt: ">",
+  quot: '"',
+  apos: "'",
+};
+
+/** Returns the texts of all XML elements that have this name and no children. */
+export function xmlTexts(xml: string, name: string): string[] {
+  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(
+    ([, text = ""]) =>
+      text.replace(
+        /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
+        (all, number, word) =>
+          number
+            ? String.fromCodePoint(Number(`0${number}`))
+            : ENTITIES[word] ?? all,
+      ),
+  );
+}
+
+/** Only single words of a server reach a message: its sentences may quote a token or a request ID. */
+function wordOrNull(text: string | null | undefined): string | null {
+  return text && /^[\w.-]{1,64}$/.test(text) ? text : null;
+}
+
+/** Returns a field of an error response, such as `Code`. */
+function errorField(
+  { body }: S3Response,
+  name: string,
+): string | null {
+  const xml = new TextDecoder().decode(body.subarray(0, MAX_ERROR_BYTES));
+  return wordOrNull(xmlTexts(xml, name)[0]);
+}
+
+function describeSkew(minutes: number): string {
+  if (Number.isNaN(minutes)) return "far from";
+  const size = Math.abs(minutes);
+  const amount = size < 100
+    ? `${Math.max(1, Math.round(size / 5)) * 5} min`
+    : `${Math.round(size / 60)} h`;
+  return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
+}
+
+function explainCode(code: string | null): S3Failure | null {
+  switch (code) {
+    case "InvalidAccessKeyId":
+      return refusal(
+        "the access key is unknown",
+        "check aws_access_key_id and the endpoint",
+      );
+    case "SignatureDoesNotMatch":
+      return refusal(
+        "the secret does not match the access key",
+        "check aws_secret_access_key",
+      );
+    case "ExpiredToken":
+    case "InvalidToken":
+    case "InvalidTokenId":
+      return refusal(
+        "the session token is wrong or has expired",
+        "renew the credentials",
+      );
+    case "NoSuchBucket":
+    case "InvalidBucketName":
+      return refusal(
+        "it does not exist",
+        "create it, or correct its name",
+      );
+    case "AuthorizationHeaderMalformed":
+    case "InvalidRegion":
+    case "PermanentRedirect":
+      return refusal(
+        "the region is refused",
+        "set the region and the endpoint of the bucket",
+      );
+    case "NotImplemented":
+      return refusal(
+        "the server lacks If-None-Match or ListObjectsV2",
+        "upgrade it, or use another target",
+      );
+    default:
+      return null;
+  }
+}
+
+/** These come with status 400 when an upload was cut or damaged on its way. */
+const UPLOAD_CODES: readonly (string | null)[] = [
+  "RequestTimeout",
+  "IncompleteBody",
+  "XAmzContentSHA256Mismatch",
+];
+
+/** Explains an unwanted response to a request that was signed for `region` and needs the right `action`. */
+function explainS3Response(
+  response: S3Response,
+  region: string,
+  action: string,
+): S3Failure {
+  const { status, headers } = response;
+  if (status < 300) return NOT_S3;
+  const code = errorField(response, "Code");
+  const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) /
+    60_000;
+  if (
+    code === "RequestTimeTooSkewed" ||
+    (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)
+  ) {
+    return refusal(
+      `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
+      "set both clocks with NTP",
+    );
+  }
+  const actual = wordOrNull(headers.get("x-amz-bucket-region")) ??
+    errorField(response, "Region") ?? region;
+  if (status <= 400 && actual !== region && !UPLOAD_CODES.includes(code)) {
+    return refusal(
+      `it is not in the region ${region}`,
+      `set the region to ${actual}`,
+    );
+  }
+  const known = explainCode(code);
+  if (known) return known;
+  const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
+  if (status < 400) {
+    return refusal(
+      "the server redirects",
+      "set the endpoint to the bucket's final address",
+    );
+  }
+  if (status === 401 || status === 403) {
+    return refusal(why, `give the access key the right ${action}`);
+  }
+  if (status === 507) return refusal(why, "make room on it");
+  if (
+    status >= 500 || [408, 409, 429].includes(status) ||
+    UPLOAD_CODES.includes(code)
+  ) {
+    return { kind: "busy", why, advice: "check its health and its load" };
+  }
+  return refusal(why, "check the endpoint and the bucket's settings");
+}
+
+/** Explains an error of `fetch`, whose own message names a key and a local port. */
+function explainS3FetchError(error: unknown): S3Failure {
+  switch (tlsErrorCodeOf(error)) {
+    case null:
+    case "closed":
+      return {
+        kind: "broken",
+        why: "the server is unreachable or drops the connection",
+        advice: "check the endpoint, DNS and the network",
+      };
+    case "not_tls":
+    case "unexpected_tls":
+      return refusal(
+        "the server speaks another protocol",
+        "check the endpoint's port, and its http or https",
+      );
+    case "expired":
+    case "not_yet_valid":
+      return refusal(
+        "the server's certificate is not valid now",
+        "renew it, or set this machine's clock",
+      );
+    case "wrong_name":
+      return refusal(
+        "the server's certificate is for another name",
+        "use that name in the endpoint",
+      );
+    case "ca_as_server":
+    case "wrong_purpose":
+      return refusal(
+        "the certificate is not made for a server",
+        "issue one with CA:FALSE and serverAuth",
+      );
+    case "client_certificate_required":
+    case "client_certificate_refused":
+      return refusal(
+        "the server wants a client certificate",
+        "use an endpoint that needs none",
+      );
+    case "unknown_issuer":
+    case "invalid_certificate":
+      return refusal(
+        "the server's certificate is not trusted",
+        "configure the certificate of its CA",
+      );
+  }
+}
+
+/** What a signature covers. */
+interface SignatureInput {
+  readonly method: string;
+  /** Its path and query are encoded by {@link encodeForS3}, and the query is sorted. */
+  readonly url: URL;
+  /** With names in lower case. */
+  readonly headers: Readonly<Record<string, string>>;
+  readonly body: Bytes | null;
+  readonly region: string;
+  readonly service: string;
+}
+
+/** Encodes one part of a path or query in the only way that signatures allow. */
+function encodeForS3(text: string): string {
+  return encodeURIComponent(text).replace(
+    /[!'()*]/g,
+    (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
+}
+
+function hmac(key: Uint8Array, text: string): Uint8Array {
+  return createHmac("sha256", key).update(text).digest();
+}
+
+/** Returns the headers of a request with AWS Signature Version 4. */
+export async function signAwsRequest(
+  { method, url, headers, body, region, service }: SignatureInput,
+  { accessKeyId, secretAccessKey, sessionToken }: S3Credentials,
+): Promise<Record<string, string>> {
+  // Unlike node:crypto, this hashes off the event loop.
+  const digest = await crypto.subtle.digest(
+    "SHA-256",
+    body ?? new Uint8Array(),
+  );
+  const bodyHash = new Uint8Array(digest).toHex();
+  const time = new Date(Date.now()).toISOString().replace(/[-:]|\.\d+/g, "");
+  const sent = {
+    ...headers,
+    "x-amz-content-sha256": bodyHash,
+    "x-amz-date": time,
+    ...(sessionToken ? { "x-amz-security-token": sessionToken } : {}),
+  };
+  const signed: Record<string, string> = { ...sent, host: url.host };
+  const names = Object.keys(signed).sort();
+  const requestHash = createHash("sha256").update([
+    method,
+    url.pathname,
+    url.search.slice(1),
+    names.map((name) => `${name}:${signed[name]}\n`).join(""),
+    names.join(";"),
+    bodyHash,
+  ].join("\n")).digest("hex");
+  const scope = [time.slice(0, 8), region, service, "aws4_request"];
+  const signature = hmac(
+    scope.reduce(hmac, new TextEncoder().encode(`AWS4${secretAccessKey}`)),
+    ["AWS4-HMAC-SHA256", time, scope.join("/"), requestHash].join("\n"),
+  );
+  const authorization = [
+    `AWS4-HMAC-SHA256 Credential=${accessKeyId}/${scope.join("/")}`,
+    `SignedHeaders=${names.join(";")}`,
+    `Signature=${signature.toHex()}`,
+  ].join(", ");
+  return { ...sent, authorization };
+}
+
+/** What signs requests to S3. */
+export interface S3Credentials {
+  readonly accessKeyId: string;
+  readonly secretAccessKey: string;
+  /** Only temporary credentials have one. */
+  readonly sessionToken: string | null;
+}
+
+function parseProfiles(text: string): Map<string, Map<string, string>> {
+  const profiles = new Map<string, Map<string, string>>();
+  let profile = "default";
+  for (const line of text.split("\n").map((line) => line.trim())) {
+    profile = /^\[(.*?)\]/.exec(line)?.[1]?.trim() ?? profile;
+    const [, name, , value] = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i.exec(line) ??
+      [];
+    if (!name || !value) continue;
+    const values = profiles.get(profile) ?? new Map<string, string>();
+    profiles.set(profile, values.set(name.toLowerCase(), value));
+  }
+  return profiles;
+}
+
+/**
+ * Parses a file like `~/.aws/credentials`. It takes the only profile, or else `[default]`, whose heading is optional.
+ *
+ * @param text The content of the file.
+ * @throws {Error} When a key is missing or the profile is ambiguous. The message quotes nothing of the file.
+ */
+export function parseS3Credentials(text: string): S3Credentials {
+  const profiles = parseProfiles(text);
+  if (profiles.size > 1 && !profiles.has("default")) {
+    throw new Error(
+      "The S3 credentials have several profiles: name one of them [default]",
+    );
+  }
+  const values = profiles.get("default") ?? [...profiles.values()][0];
+  const required = (name: string): string => {
+    const value = values?.get(name);
+    if (value !== undefined) return value;
+    throw new Error(
+      `The S3 credentials are incomplete: add a line "${name} = ..."`,
+    );
+  };
+  return {
+    accessKeyId: required("aws_access_key_id"),
+    secretAccessKey: required("aws_secret_access_key"),
+    sessionToken: values?.get("aws_session_token") ?? null,
+  };
+}
 
 function errorOf(
   { bucket, base }: S3Session,
@@ -81,7 +553,7 @@ async function call(
 /** A missing bucket and a misrouted proxy answer 404 too. */
 function isMissing(response: S3Response): boolean {
   return response.status === 404 &&
-    s3ErrorField(response, "Code") === "NoSuchKey";
+    errorField(response, "Code") === "NoSuchKey";
 }
 
 async function listPrefix(
@@ -117,7 +589,7 @@ async function listPrefix(
   }
   throw errorOf(
     session,
-    finalS3Failure(`${prefix} has too many objects`, "remove old ones"),
+    refusal(`${prefix} has too many objects`, "remove old ones"),
   );
 }
 
@@ -166,7 +638,7 @@ export function createS3Store(
       );
       return status === 200 ? "created" : "exists";
     },
-    async read(key): Promise<Uint8Array<ArrayBuffer> | null> {
+    async read(key): Promise<Bytes | null> {
       const { status, body } = await call(
         session,
         // Without the second, AWS answers 403 for a missing object.
@@ -193,4 +665,43 @@ export function createS3Store(
       client.close();
     },
   };
+}
+
+/** They are read for each request, because temporary ones are replaced. */
+async function readS3Credentials(
+  file: string | null,
+): Promise<S3Credentials> {
+  if (file !== null) return parseS3Credentials(await readSecretFile(file));
+  const [accessKeyId, secretAccessKey, sessionToken] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+  ].map((name) => Deno.env.get(name));
+  if (accessKeyId && secretAccessKey) {
+    return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
+  }
+  throw new Error(
+    "There are no credentials for S3: set s3_credentials_file in [backup]",
+  );
+}
+
+/** Opens a target of the form `s3://BUCKET/PREFIX`. */
+export async function openS3Target(
+  name: string,
+  { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile }:
+    NodeConfig["backup"],
+  signal: AbortSignal,
+): Promise<ObjectStore & Disposable> {
+  const [, bucket = "", prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ??
+    [];
+  const caCerts = s3CaFile === null ? [] : [await Deno.readTextFile(s3CaFile)];
+  return createS3Store({
+    bucket,
+    prefix,
+    endpoint,
+    region,
+    caCerts,
+    signal,
+    credentials: () => readS3Credentials(s3CredentialsFile),
+  });
 }

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import {
   constants,
@@ -11,10 +12,11 @@ import {
   zstdCompressSync,
   zstdDecompressSync,
 } from "node:zlib";
-import { present } from "../../base/mod.ts";
+import { encodeJson, present } from "../../base/mod.ts";
 import {
   BACKUP_KEYS_FILE,
   type BackupKey,
+  type Bytes,
   type ObjectStore,
 } from "../../pg/archive/mod.ts";
 import { KEY_ID_BYTES } from "./member.ts";
@@ -37,8 +39,6 @@ const FORMAT = 1;
 /** The format, the CRC-32 of the key and the content, and the content's length. Each block follows with its length. */
 const FRAME_HEADER_BYTES = 9;
 const MAX_CONTENT_BYTES = 512 * 1024 * 1024;
-
-type Bytes = Uint8Array<ArrayBuffer>;
 
 /** The proof that an operator does without. */
 export interface Waivers {
@@ -105,7 +105,7 @@ export class Sealer {
       await this.#derive(key),
       hidden,
     );
-    return concat(header, plain, new Uint8Array(sealed));
+    return Buffer.concat([header, plain, new Uint8Array(sealed)]);
   }
 
   /** Returns an object's body, or throws why it is not trusted. */
@@ -162,25 +162,13 @@ export class Sealer {
   }
 }
 
-function concat(...parts: Bytes[]): Bytes {
-  const all = new Uint8Array(
-    parts.reduce((sum, { length }) => sum + length, 0),
-  );
-  let at = 0;
-  for (const part of parts) {
-    all.set(part, at);
-    at += part.length;
-  }
-  return all;
-}
-
 /** The quotes of JSON end the name, so no byte can move between it and the body. */
 function cipherOf(name: string, header: Bytes, plain: Bytes): AesGcmParams {
-  const quoted = new TextEncoder().encode(JSON.stringify(name));
+  const quoted = encodeJson(name);
   return {
     name: "AES-GCM",
     iv: header.subarray(NONCE_AT),
-    additionalData: concat(header, quoted, plain),
+    additionalData: Buffer.concat([header, quoted, plain]),
   };
 }
 
@@ -201,23 +189,22 @@ async function pack(
     if (at > 0) await setImmediate();
     const block = content.subarray(at, at + BLOCK_BYTES);
     const small = compress ? zstdCompressSync(block, ZSTD) : block;
-    blocks.push(small.length < block.length ? small : block);
+    const stored = small.length < block.length ? small : block;
+    blocks.push(uint32(stored.length), stored);
     crc = crc32(block, crc);
   }
-  const packed = new Uint8Array(
-    blocks.reduce((sum, { length }) => sum + 4 + length, FRAME_HEADER_BYTES),
-  );
-  const view = new DataView(packed.buffer);
-  view.setUint8(0, FORMAT);
-  view.setUint32(1, crc);
-  view.setUint32(5, content.length);
-  let at = FRAME_HEADER_BYTES;
-  for (const block of blocks) {
-    view.setUint32(at, block.length);
-    packed.set(block, at + 4);
-    at += 4 + block.length;
-  }
-  return packed;
+  return Buffer.concat([
+    Uint8Array.of(FORMAT),
+    uint32(crc),
+    uint32(content.length),
+    ...blocks,
+  ]);
+}
+
+function uint32(value: number): Buffer {
+  const bytes = Buffer.alloc(4);
+  bytes.writeUInt32BE(value);
+  return bytes;
 }
 
 async function unpack(name: string, packed: Bytes): Promise<Bytes> {

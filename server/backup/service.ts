@@ -2,12 +2,14 @@ import {
   createWaker,
   delayToNextTick,
   messageOf,
+  numbersBetween,
   type Waker,
   withTimeout,
 } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
+  type ArchiveState,
   NO_ARCHIVE,
   openArchivedWal,
   planRestore,
@@ -15,7 +17,7 @@ import {
   trustedBackup,
   type WalHistory,
 } from "../../pg/archive/mod.ts";
-import { restoreForStandby } from "../../pg/backup/mod.ts";
+import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
 import {
   branchesOf,
   type ClusterState,
@@ -25,20 +27,16 @@ import {
 import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { openEpochOf } from "../ha/state.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { createCommandHandover } from "./archive_command.ts";
-import { createArchiver, manageArchive } from "./archiver.ts";
-import { createWalBacklog } from "./backlog.ts";
-import { createJobWorker } from "./jobs.ts";
-import {
-  ARCHIVE,
-  type BackupMember,
-  keepKeys,
-  type ServingCopy,
-  watchServingCopy,
-} from "./member.ts";
-import { createArchiveCleaner, createBackupScheduler } from "./scheduler.ts";
-import { createTargetCheck, type TargetCheck } from "./target_check.ts";
+import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
+import { CommandHandover } from "./archive_command.ts";
+import { Archiver, manageArchive } from "./archiver.ts";
+import { WalBacklog } from "./backlog.ts";
+import { runOwnJob, Scheduler, temporarySiteOf } from "./jobs.ts";
+import { BackupMember, keepKeys, type ServingCopy } from "./member.ts";
+import type { BackupsJson } from "./schemas.ts";
+import { TargetCheck } from "./target.ts";
 
 const INTERVAL_MS = 1000;
 /** A step fails a few times in each failover. */
@@ -48,92 +46,11 @@ const STOP_WAIT_MS = 5000;
 const LOG = logger("backup");
 /** How many segments one call reads, all at once. */
 const MAX_SEGMENTS = 4;
+/** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
+const JOB_STEPS = ["schedule", "job", "upload"];
 
-/** Archiving and backups on one data member. It stops with its node. */
-export interface BackupService
-  extends Pick<AgentPorts, "copyFromArchive" | "readArchivedWal"> {
-  /** Reads a segment that another member asks for. */
-  serveWal(name: string): Promise<Uint8Array<ArrayBuffer> | null>;
-  /** Waits for the steps to end, once the node's signal is aborted. */
-  stopped(): Promise<void>;
-}
-
-async function repeat(
-  { ha: { clock }, signal, isMember }: BackupMember,
-  task: string,
-  step: () => Promise<void>,
-  waker: Waker,
-): Promise<void> {
-  signal.addEventListener("abort", waker.wake);
-  for (let failures = 0; !signal.aborted;) {
-    try {
-      if (isMember()) await step();
-      failures = 0;
-    } catch (error) {
-      const fields = { task, why: messageOf(error) };
-      if (++failures === WARN_AFTER_FAILURES) {
-        LOG.warning("A task of the backup service keeps failing", fields);
-      } else LOG.debug("A task of the backup service is tried again", fields);
-    }
-    await waker.sleep(delayToNextTick(clock.nowMs(), INTERVAL_MS));
-  }
-}
-
-/** Starts the service. Each step has its own loop, and no failover waits for any of them. */
-function startBackupService(member: BackupMember): BackupService {
-  const servingCopy = watchServingCopy(member);
-  const targets = createTargetCheck(member);
-  const backlog = createWalBacklog(member);
-  const on =
-    (role: "primary" | "any", step: (copy: ServingCopy) => Promise<void>) =>
-    async (): Promise<void> => {
-      const copy = await servingCopy();
-      if (copy && (role === "any" || role === copy.role)) await step(copy);
-    };
-  let kept = NO_ARCHIVE.keys;
-  const steps = {
-    async keys(): Promise<void> {
-      const { keys } = member.state();
-      if (keys !== kept) await keepKeys(member.config.node.dataDir, keys);
-      kept = keys;
-    },
-    target: targets.run,
-    backlog: on("any", backlog.keep),
-    archive: on("primary", (copy) => manageArchive(member, copy)),
-    upload: on("primary", createArchiver(member, targets, backlog)),
-    schedule: on("primary", createBackupScheduler(member)),
-    cleanup: on("primary", createArchiveCleaner(member, targets)),
-    archive_command: on("primary", createCommandHandover(member, backlog)),
-    job: createJobWorker(member, targets, servingCopy),
-  };
-  const loops = Object.entries(steps).map(([task, step]) => ({
-    task,
-    step,
-    waker: createWaker(member.ha.clock),
-  }));
-  // A job goes from one member to the next, and has its last WAL archived, without waiting for their ticks.
-  let jobs = member.state().archive?.jobs;
-  const unsubscribe = member.onChange(() => {
-    if (jobs === member.state().archive?.jobs) return;
-    jobs = member.state().archive?.jobs;
-    for (const { task, waker } of loops) {
-      if (["schedule", "job", "upload"].includes(task)) waker.wake();
-    }
-  });
-  const running = Promise.all(
-    loops.map(({ task, step, waker }) => repeat(member, task, step, waker)),
-  ).finally(unsubscribe).finally(targets[Symbol.dispose]);
-  return {
-    serveWal: backlog.serve,
-    copyFromArchive: createArchiveClone(member, targets),
-    readArchivedWal: createArchivedWalReader(member, targets),
-    stopped: async () =>
-      void await withTimeout(running, {
-        clock: member.ha.clock,
-        timeoutMs: STOP_WAIT_MS,
-      }),
-  };
-}
+/** One round of a loop. False if it needs a serving copy and found none: no event tells of one, so it keeps its timer. */
+type Step = () => Promise<void | boolean>;
 
 /** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
 function historyOf(state: ClusterState, epoch: number): WalHistory {
@@ -146,21 +63,94 @@ function historyOf(state: ClusterState, epoch: number): WalHistory {
   }));
 }
 
-/** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
-function createArchivedWalReader(
-  { ha, state }: BackupMember,
-  targets: TargetCheck,
-): AgentPorts["readArchivedWal"] {
-  // Listing an archive is slow, so a listing is used for as long as it has what is asked for.
-  let listed: { readonly epoch: number; readonly wal: ArchivedWal } | null =
-    null;
-  return async (epoch, fromLsn, toLsn) => {
-    const { archive } = state();
+/**
+ * Archiving and backups on a data member, until its node stops. Each step has its own loop, and no failover waits for
+ * any of them. While backups are off, the steps have no timer. They then run once in each epoch and after each change
+ * of the archive's state, to notice an `archive_command` and to remove what was kept.
+ */
+export class BackupService {
+  readonly #member: BackupMember;
+  readonly #targets: TargetCheck;
+  readonly #wakers = new Map<string, Waker>();
+  readonly #running: Promise<unknown>;
+  /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
+  #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
+  /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
+  #copiedEpoch = 0;
+
+  constructor(ha: Ha, local: LocalPostgres) {
+    const { config, peers } = ha.node;
+    const member = this.#member = new BackupMember(ha, local);
+    const targets = this.#targets = new TargetCheck(member);
+    const backlog = new WalBacklog(member);
+    const archiver = new Archiver(member, targets, backlog);
+    const scheduler = new Scheduler(member, targets);
+    const handover = new CommandHandover(member, backlog);
+    peers.downloads.push(async (name) => {
+      const segment = await backlog.serve(name);
+      return segment && ReadableStream.from([segment]);
+    });
+    const on = (
+      role: "primary" | "any",
+      step: (copy: ServingCopy) => Promise<void>,
+    ): Step =>
+    async () => {
+      const copy = await member.servingCopy();
+      if (copy === null) return false;
+      if (role === "any" || role === copy.role) await step(copy);
+      return true;
+    };
+    let keptKeys = NO_ARCHIVE.keys;
+    let isClean = false;
+    const steps: Record<string, Step> = {
+      async keys(): Promise<void> {
+        const { keys } = member.state();
+        if (keys !== keptKeys) await keepKeys(config.node.dataDir, keys);
+        keptKeys = keys;
+      },
+      target: () => targets.run(),
+      backlog: on("any", (copy) => backlog.keep(copy)),
+      archive: on("primary", (copy) => manageArchive(member, copy)),
+      upload: on("primary", (copy) => archiver.run(copy)),
+      schedule: on("primary", (copy) => scheduler.run(copy)),
+      cleanup: on("primary", (copy) => scheduler.cleanUp(copy)),
+      archive_command: on("primary", (copy) => handover.run(copy)),
+      async job(): Promise<void> {
+        if (!isClean) {
+          await removeTemporaryCopy(
+            (await temporarySiteOf(config, local, "test")).dataDir,
+          );
+        }
+        isClean = true;
+        await runOwnJob(member, targets);
+      },
+    };
+    this.#running = Promise.all(
+      Object.entries(steps).map(([task, step]) => this.#repeat(task, step)),
+    ).finally(this.#wakeOnChange()).finally(() => targets.close());
+  }
+
+  /** Waits for the steps to end, once the node's signal is aborted. */
+  async stopped(): Promise<void> {
+    await withTimeout(this.#running, {
+      clock: this.#member.node.clock,
+      timeoutMs: STOP_WAIT_MS,
+    });
+  }
+
+  /** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
+  readonly readArchivedWal: AgentPorts["readArchivedWal"] = async (
+    epoch,
+    fromLsn,
+    toLsn,
+  ) => {
+    const { archive } = this.#member.state();
     if (archive === null) return [];
     const { segmentBytes } = archive;
     const first = segmentOf(fromLsn, segmentBytes);
-    const wanted = Array.from({ length: MAX_SEGMENTS }, (_, at) => first + at)
-      .filter((segment) => segment * segmentBytes < toLsn);
+    const wanted = [...numbersBetween(first, first + MAX_SEGMENTS)].filter((
+      segment,
+    ) => segment * segmentBytes < toLsn);
     const foundIn = ({ stretches }: ArchivedWal): number[] => {
       const { endLsn = 0 } =
         stretches.findLast(({ startLsn }) =>
@@ -168,15 +158,17 @@ function createArchivedWalReader(
         ) ?? {};
       return wanted.filter((segment) => (segment + 1) * segmentBytes <= endLsn);
     };
-    if (listed?.epoch !== epoch || foundIn(listed.wal).length === 0) {
-      const store = (await targets.require(archive)).archive(archive.id);
-      const history = historyOf(ha.state(), epoch);
-      listed = {
+    if (
+      this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0
+    ) {
+      const store = (await this.#targets.require(archive)).archive(archive.id);
+      const history = historyOf(this.#member.ha.state(), epoch);
+      this.#listed = {
         epoch,
         wal: await openArchivedWal(store, history, segmentBytes),
       };
     }
-    const { wal } = listed;
+    const { wal } = this.#listed;
     return await Promise.all(
       foundIn(wal).map(async (segment) => ({
         name: walSegmentName(
@@ -188,37 +180,33 @@ function createArchivedWalReader(
       })),
     );
   };
-}
 
-/** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
-function createArchiveClone(
-  { config, ha, state, binaries }: BackupMember,
-  targets: TargetCheck,
-): AgentPorts["copyFromArchive"] {
-  // If that copy is of no use, the next one comes from the primary.
-  let triedEpoch = 0;
-  return async (epoch, dataDir, signal) => {
-    const { archive } = state();
+  /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
+  readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (
+    epoch,
+    dataDir,
+    signal,
+  ) => {
+    const { ha, node, local: { binaries } } = this.#member;
+    const { archive } = this.#member.state();
     const backup = archive && trustedBackup(archive);
     const grant = grantOf(ha.state(), epoch);
     if (
-      !config.backup.useForClones || !backup ||
-      backup.timeline !== grant?.timeline || triedEpoch === epoch
-    ) return false;
-    if (
+      !node.config.backup.useForClones || !backup ||
+      backup.timeline !== grant?.timeline || this.#copiedEpoch === epoch ||
       backup.startLsn <
         (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
     ) return false;
-    triedEpoch = epoch;
+    this.#copiedEpoch = epoch;
     try {
-      const store = (await targets.require(archive)).archive(archive.id);
+      const store = (await this.#targets.require(archive)).archive(archive.id);
       const { backups, history, segmentBytes } = archive;
       // The catalog and the history are the replicated ones, not the target's.
       const wal = await openArchivedWal(store, history, segmentBytes);
-      const plan = await planRestore(
-        { store, backups, wal, refused: [] },
-        { kind: "lsn", lsn: backup.endLsn },
-      );
+      const plan = await planRestore({ store, backups, wal, refused: [] }, {
+        kind: "lsn",
+        lsn: backup.endLsn,
+      });
       if (plan?.backup !== backup) return false;
       await restoreForStandby(plan, {
         binaries,
@@ -237,35 +225,86 @@ function createArchiveClone(
       return false;
     }
   };
+
+  #isOn({ archive, command }: ArchiveState): boolean {
+    return this.#member.node.config.backup.target !== null ||
+      archive !== null || command !== null;
+  }
+
+  async #repeat(task: string, step: Step): Promise<void> {
+    const { node } = this.#member;
+    const { clock, signal } = node;
+    const waker = createWaker(clock);
+    this.#wakers.set(task, waker);
+    signal.addEventListener("abort", waker.wake);
+    for (let failures = 0; !signal.aborted;) {
+      let isDone = false;
+      try {
+        isDone = node.stage !== "running" || await step() !== false;
+        failures = 0;
+      } catch (error) {
+        const fields = { task, why: messageOf(error) };
+        if (++failures === WARN_AFTER_FAILURES) {
+          LOG.warning("A task of the backup service keeps failing", fields);
+        } else LOG.debug("A task of the backup service is tried again", fields);
+      }
+      if (isDone && !this.#isOn(this.#member.state())) await waker.sleep();
+      else await waker.sleep(delayToNextTick(clock.nowMs(), INTERVAL_MS));
+    }
+  }
+
+  /** Returns a function that unsubscribes. */
+  #wakeOnChange(): () => void {
+    const { raft, machine } = this.#member.node;
+    let state = this.#member.state();
+    let epoch = openEpochOf(machine);
+    return raft.onChange(() => {
+      const [former, formerEpoch] = [state, epoch];
+      state = this.#member.state();
+      epoch = openEpochOf(machine);
+      if (state === former && epoch === formerEpoch) return;
+      const wakesAll = !this.#isOn(former) || !this.#isOn(state);
+      const hasNewJobs = state.archive?.jobs !== former.archive?.jobs;
+      for (const [task, waker] of this.#wakers) {
+        if (wakesAll || hasNewJobs && JOB_STEPS.includes(task)) waker.wake();
+      }
+    });
+  }
 }
 
-/** Starts the backup service of a data member. */
-export function startBackups(ha: Ha, local: LocalPostgres): BackupService {
-  const { node } = ha;
-  const { config, signal } = node;
-  const service = startBackupService({
-    ...local,
-    config,
-    signal,
-    ha: {
-      state: () => ha.state(),
-      confirm: () => ha.confirm(),
-      reports: ha.reports,
-      clock: node.clock,
-    },
-    state: () => node.state(ARCHIVE),
-    onChange: (listener) => node.raft.onChange(listener),
-    isMember: () => node.stage === "running",
-    async propose(command): Promise<void> {
-      signal.throwIfAborted();
-      const result = await node.internal.propose(ARCHIVE, command);
-      if (result.kind === "refused") throw new Error(result.why);
-    },
-    download: (from, name) => node.download(from, name, signal),
-  });
-  node.peers.downloads.push(async (name) => {
-    const segment = await service.serveWal(name);
-    return segment && ReadableStream.from([segment]);
-  });
-  return service;
+function secondsSince(atMs: number | null | undefined): number | null {
+  return atMs ? Math.max(0, Date.now() - atMs) / 1000 : null;
 }
+
+export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
+  gaugeOf(
+    "pgraft_backup_problems",
+    "The problems that pgraft ctl backup list names; absent without a backup target",
+    ({ health }) => health?.problems.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_lag_seconds",
+    "How far the archive is behind",
+    ({ archive }) => secondsSince(archive?.archived_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_gaps",
+    "Gaps in the WAL since the oldest backup",
+    ({ archive }) => archive?.gaps.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_age_seconds",
+    "Time since the last base backup ended",
+    ({ backups }) => secondsSince(backups.at(-1)?.ended_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_age_seconds",
+    "Time since the last test restore that passed",
+    ({ archive }) => secondsSince(archive?.tested_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_duration_seconds",
+    "How long that test restore took",
+    ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
+  ),
+];

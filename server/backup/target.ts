@@ -1,18 +1,31 @@
 import * as v from "valibot";
+import { messageOf } from "../../base/mod.ts";
 import {
   createJsonObject,
+  isEncrypting,
   type ObjectStore,
   storeOfArchive,
+  type TargetReport,
+  type WalArchive,
 } from "../../pg/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { readSecretFile } from "../platform/config/secret_file.ts";
+import { logger } from "../platform/observe/logger.ts";
 import { createDirectoryStore } from "./directory_target.ts";
-import { createProgramStore } from "./program_target.ts";
-import { parseS3Credentials } from "./s3_request.ts";
-import { createS3Store } from "./s3_target.ts";
+import {
+  archivingMembers,
+  type BackupMember,
+  changesForLocalKeys,
+  type LocalKeys,
+  readLocalKeys,
+} from "./member.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
 
 const MARKER_KEY = "pgraft-target.json";
+/** The folder that lists a target's archives. */
+export const ARCHIVES_FOLDER = "archives";
+const CHECK_INTERVAL_MS = { usable: 60_000, unusable: 2000 };
+const LOG = logger("backup");
+
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -22,9 +35,6 @@ const MARKER = v.pipe(
     cluster: v.string(),
   }),
 );
-
-/** The folder that lists a target's archives. */
-export const ARCHIVES_FOLDER = "archives";
 
 /** The way to a target, which has not been looked at yet. */
 export interface TargetAccess extends Disposable {
@@ -46,54 +56,24 @@ export interface BackupTarget {
   confirm(): Promise<void>;
 }
 
-/** They are read for each request, because temporary ones are replaced. */
-async function readS3Credentials(
-  file: string | null,
-): Promise<ReturnType<typeof parseS3Credentials>> {
-  if (file !== null) return parseS3Credentials(await readSecretFile(file));
-  const [accessKeyId, secretAccessKey, sessionToken] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_SECRET_ACCESS_KEY",
-    "AWS_SESSION_TOKEN",
-  ].map((name) => Deno.env.get(name));
-  if (accessKeyId && secretAccessKey) {
-    return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
-  }
-  throw new Error(
-    "There are no credentials for S3: set s3_credentials_file in [backup]",
-  );
-}
-
-/** Prepares the way to a target. The signal ends all its calls. */
+/** Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. */
 export async function accessTarget(
   name: string,
   settings: NodeConfig["backup"],
   signal: AbortSignal,
 ): Promise<TargetAccess> {
-  const [, bucket, prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ?? [];
-  if (bucket === undefined) {
-    const raw = name.startsWith("/")
-      ? createDirectoryStore(name, signal)
-      : createProgramStore(name.slice("exec:".length), signal);
-    return { name, settings, raw, [Symbol.dispose]: () => {} };
+  if (name.startsWith("s3:")) {
+    const { openS3Target } = await import("./s3_target.ts");
+    const raw = await openS3Target(name, settings, signal);
+    return { name, settings, raw, [Symbol.dispose]: raw[Symbol.dispose] };
   }
-  const {
-    s3Endpoint: endpoint,
-    s3Region: region,
-    s3CaFile,
-    s3CredentialsFile,
-  } = settings;
-  const caCerts = s3CaFile === null ? [] : [await Deno.readTextFile(s3CaFile)];
-  const raw = createS3Store({
-    bucket,
-    prefix,
-    endpoint,
-    region,
-    caCerts,
-    signal,
-    credentials: () => readS3Credentials(s3CredentialsFile),
-  });
-  return { name, settings, raw, [Symbol.dispose]: () => raw[Symbol.dispose]() };
+  const raw = name.startsWith("/")
+    ? createDirectoryStore(name, signal)
+    : (await import("./program_target.ts")).createProgramStore(
+      name.slice("exec:".length),
+      signal,
+    );
+  return { name, settings, raw, [Symbol.dispose]: () => {} };
 }
 
 async function readMarker(
@@ -112,7 +92,7 @@ async function readMarker(
 }
 
 /** The error for a target that had a marker. */
-export function markerIsGone(name: string): Error {
+function markerIsGone(name: string): Error {
   return new Error(
     `${name} no longer holds this cluster's archive. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or set another target in [backup] to begin anew`,
   );
@@ -182,4 +162,129 @@ export async function createTargetMarker(
     id: crypto.randomUUID(),
     cluster,
   });
+}
+
+/** A member's view of its target. */
+export class TargetCheck {
+  readonly #member: BackupMember;
+  /** What this member's configuration asks of the cluster. */
+  readonly #wishes: Pick<TargetReport, "policy" | "encrypts">;
+  #keys: LocalKeys = { kept: [], given: [] };
+  #access: TargetAccess | null = null;
+  #target: BackupTarget | null = null;
+  #report: TargetReport | null = null;
+  #looking: Promise<void> | null = null;
+  #dueMs = -Infinity;
+
+  constructor(member: BackupMember) {
+    const {
+      intervalMs,
+      startTimeMs,
+      fullIntervalMs,
+      testIntervalMs,
+      keepForMs,
+      keepFull,
+      encrypt,
+      keyFile,
+    } = member.node.config.backup;
+    this.#member = member;
+    this.#wishes = {
+      policy: {
+        intervalMs,
+        startTimeMs,
+        fullIntervalMs,
+        testIntervalMs,
+        keepForMs,
+        keepFull,
+      },
+      encrypts: encrypt || keyFile !== null,
+    };
+  }
+
+  /** Looks at the target if that is due, and tells the cluster of a change. */
+  async run(): Promise<void> {
+    const member = this.#member;
+    const { id } = member.node;
+    await this.#lookIfDue();
+    // Before the report, so that the primary makes a key only if no member brings one.
+    for (const change of changesForLocalKeys(member.state().keys, this.#keys)) {
+      await member.propose(change);
+    }
+    const report = this.#report;
+    if (
+      JSON.stringify(member.state().targets[id] ?? null) ===
+        JSON.stringify(report)
+    ) return;
+    await member.propose({ type: "target", member: id, report });
+  }
+
+  /** Returns the target, or throws why this member does not reach the archive's. */
+  async require(archive: WalArchive): Promise<BackupTarget> {
+    if (this.#report === null) await this.#lookIfDue();
+    if (this.#target?.marker === archive.marker) return this.#target;
+    throw new Error(
+      this.#report?.kind === "unusable"
+        ? this.#report.why
+        : `Node ${this.#member.node.id} has another target than ${archive.target}: set the same in [backup] on all members`,
+    );
+  }
+
+  close(): void {
+    this.#access?.[Symbol.dispose]();
+  }
+
+  async #lookIfDue(): Promise<void> {
+    const { config: { backup: { target } }, clock } = this.#member.node;
+    if (target === null || clock.nowMs() < this.#dueMs) return;
+    await (this.#looking ??= this.#look(target).finally(() =>
+      this.#looking = null
+    ));
+  }
+
+  async #look(target: string): Promise<void> {
+    const { config, signal, clock } = this.#member.node;
+    try {
+      this.#keys = await readLocalKeys(config);
+      this.#access ??= await accessTarget(target, config.backup, signal);
+      const { marker } = this.#target = await this.#open(this.#access);
+      this.#report = { kind: "usable", target, ...this.#wishes, marker };
+    } catch (error) {
+      signal.throwIfAborted();
+      const why = messageOf(error);
+      if (this.#report?.kind !== "unusable") {
+        LOG.error("The backup target can't be used", { why });
+      }
+      this.#target = null;
+      this.#report = { kind: "unusable", target, ...this.#wishes, why };
+    }
+    this.#dueMs = clock.nowMs() + CHECK_INTERVAL_MS[this.#report.kind];
+  }
+
+  async #open(access: TargetAccess): Promise<BackupTarget> {
+    const member = this.#member;
+    const { ha, node: { clusterName } } = member;
+    const { name } = access;
+    const protection = (): Protection => ({
+      keys: member.state().keys,
+      encrypts: this.#wishes.encrypts ||
+        isEncrypting(member.state(), archivingMembers(ha.state())),
+      waivers: null,
+    });
+    let target = await openTarget(access, protection);
+    if (target && target.cluster !== clusterName) {
+      throw new Error(
+        `${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`,
+      );
+    }
+    if (target === null) await ha.confirm();
+    const { archive } = member.state();
+    if (archive?.target === name && target?.marker !== archive.marker) {
+      throw markerIsGone(name);
+    }
+    if (this.#target === null) await requireWritableTarget(access);
+    if (target === null) await createTargetMarker(access, clusterName);
+    target ??= await openTarget(access, protection);
+    if (target?.cluster !== clusterName) throw markerIsGone(name);
+    return target;
+  }
 }

@@ -2,6 +2,7 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { listNames, messageOf } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
+  type ArchiveCommand,
   type ArchiveState,
   backupKeys,
   claimTimeline,
@@ -17,14 +18,15 @@ import {
   sampleArchive,
   sampleBackup,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
-import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import {
   configFrom,
   MINIMAL_ARGS,
 } from "../../tests/kits/server/config/config_kit.ts";
-import { findRestorePlan } from "./find_plan.ts";
-import { type BackupMember, generateBackupKey } from "./member.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { BackupMember, generateBackupKey } from "./member.ts";
+import { findRestorePlan } from "./restore.ts";
 import {
   accessTarget,
   ARCHIVES_FOLDER,
@@ -32,8 +34,8 @@ import {
   createTargetMarker,
   requireWritableTarget,
   type TargetAccess,
+  TargetCheck,
 } from "./target.ts";
-import { createTargetCheck } from "./target_check.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
@@ -66,30 +68,26 @@ async function problemsOf(
   state: ArchiveState = NO_ARCHIVE,
 ): Promise<string> {
   for (const [at, { cluster = "shop", ...backup }] of setups.entries()) {
-    const ha: Partial<BackupMember["ha"]> = {
-      clock: manualClock(),
+    const { local, sql } = await idleNode([
+      `--node-id=${at + 1}`,
+      `--cluster-members=${at + 1}@127.0.0.1:7400`,
+      `--cluster-name=${cluster}`,
+    ]);
+    Object.assign(local.config.backup, backup);
+    const ha = Object.assign(sql.context.ha, {
       confirm: () => Promise.resolve(),
-    };
-    const member: Partial<BackupMember> = {
-      signal,
-      ha: ha as BackupMember["ha"],
-      config: {
-        ...CONFIG,
-        node: { ...CONFIG.node, id: at + 1 },
-        cluster: { ...CONFIG.cluster, name: cluster },
-        backup: { ...CONFIG.backup, ...backup },
-      },
+    });
+    const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
       state: () => state,
-      propose(command): Promise<void> {
+      propose(command: ArchiveCommand): Promise<void> {
         ({ state } = applyArchiveCommand(state, command, {
           index: 1,
           openEpoch: 2,
         }));
         return Promise.resolve();
       },
-    };
-    using check = createTargetCheck(member as BackupMember);
-    await check.run();
+    });
+    await new TargetCheck(member).run();
   }
   return targetProblems(state, setups.map((_, at) => at + 1)).join();
 }

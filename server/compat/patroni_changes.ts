@@ -15,9 +15,9 @@ import {
 } from "../ha/cluster_config.ts";
 import { PARAMETER_VALUES, parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
-import { requestMemberTask } from "../ha/member_tasks.ts";
 import {
   failOver,
+  requestMemberTask,
   setPaused,
   switchOver,
   waitForClusterState,

@@ -1,6 +1,6 @@
 import type { Ha } from "../ha/ha.ts";
+import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/jobs.ts";
 import { cancelScheduledJob } from "../ha/routes.ts";
-import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/schedule.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type {
   ResponseSpecs,

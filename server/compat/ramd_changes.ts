@@ -3,10 +3,10 @@ import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import { assessPrimary } from "../../pg/policy/mod.ts";
 import { setSynchronousMode } from "../ha/cluster_config.ts";
-import { setMaintenance } from "../ha/member_tasks.ts";
 import {
   failOver,
   type PrimaryChangeResult,
+  setMaintenance,
   switchOver,
 } from "../ha/operator_requests.ts";
 import { requireMajority } from "../ha/routes.ts";

@@ -93,10 +93,12 @@ export function diffParameters(
   });
 }
 
+type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
+
 /** A change that has passed all checks. */
 interface CheckedConfigChange {
   readonly current: ConfigVersion;
-  readonly next: Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
+  readonly next: ConfigValues;
   readonly changes: readonly ParameterDifference[];
 }
 
@@ -185,10 +187,7 @@ export async function setSynchronousMode(
 }
 
 function parametersOf(
-  { parameters: changes, replaces }: Pick<
-    ConfigChange,
-    "parameters" | "replaces"
-  >,
+  { parameters: changes, replaces }: ConfigChange,
   current: ConfigVersion,
 ): Record<string, string> {
   const parameters = new Map(
@@ -235,7 +234,7 @@ function faultOf(name: string, value: string | null): string | null {
 async function validateParameters(
   ha: Ha,
   current: ConfigVersion,
-  { parameters, hba }: Pick<ConfigVersion, "parameters" | "hba">,
+  { parameters, hba }: ConfigValues,
 ): Promise<void> {
   const hasNewParameters =
     diffParameters(current.parameters, parameters).length > 0;
@@ -258,12 +257,13 @@ async function validateParameters(
   throw new Problem("bad_request", `PostgreSQL refuses this: ${why}`);
 }
 
-const {
-  synchronousMode: MODE,
-  maximumLagBytes: LAG,
-  stallTimeoutMs: STALL,
-  kvQuotaBytes: QUOTA,
-} = CLUSTER_SETTINGS;
+/** The settings of `[cluster]` that all nodes share. */
+const SHARED = [
+  "synchronousMode",
+  "maximumLagBytes",
+  "stallTimeoutMs",
+  "kvQuotaBytes",
+] as const satisfies (keyof ClusterSettings)[];
 
 /** New values of cluster-wide settings, in the syntax of `[cluster]`. */
 type ClusterChanges = Readonly<Record<string, string>>;
@@ -287,54 +287,33 @@ export function parseClusterChanges(
       }`,
     );
   }
-  const mode = changes[MODE.key];
-  const lag = changes[LAG.key];
-  const stall = changes[STALL.key];
-  const quota = changes[QUOTA.key];
-  return {
-    ...mode === undefined
-      ? {}
-      : { synchronousMode: read(MODE.key, MODE.type, mode) },
-    ...lag === undefined
-      ? {}
-      : { maximumLagBytes: read(LAG.key, LAG.type, lag) },
-    ...stall === undefined
-      ? {}
-      : { stallTimeoutMs: read(STALL.key, STALL.type, stall) },
-    ...quota === undefined
-      ? {}
-      : { kvQuotaBytes: read(QUOTA.key, QUOTA.type, quota) },
-  };
-}
-
-function read<T>(name: string, type: SettingType<T>, text: string): T {
-  const parsed = type.parse(text);
-  if (parsed.ok) return parsed.value;
-  throw new Problem(
-    "bad_request",
-    `${name} is ${JSON.stringify(text)}; allowed: ${type.allowed}`,
-  );
+  return Object.fromEntries(SHARED.flatMap((property) => {
+    const { key, type } = CLUSTER_SETTINGS[property];
+    const text = changes[key];
+    if (text === undefined) return [];
+    const parsed = type.parse(text);
+    if (parsed.ok) return [[property, parsed.value]];
+    throw new Problem(
+      "bad_request",
+      `${key} is ${JSON.stringify(text)}; allowed: ${type.allowed}`,
+    );
+  }));
 }
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(
-  { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes }:
-    ClusterSettings,
+  settings: ClusterSettings,
 ): Record<string, string> {
-  return {
-    [MODE.key]: MODE.type.format(synchronousMode),
-    [LAG.key]: LAG.type.format(maximumLagBytes),
-    [STALL.key]: STALL.type.format(stallTimeoutMs),
-    [QUOTA.key]: QUOTA.type.format(kvQuotaBytes),
-  };
+  return Object.fromEntries(SHARED.map((property) => {
+    const { key, type }: { key: string; type: SettingType<unknown> } =
+      CLUSTER_SETTINGS[property];
+    return [key, type.format(settings[property])];
+  }));
 }
 
 /** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
 export function flattenConfigVersion(
-  { parameters, cluster, hba }: Pick<
-    ConfigVersion,
-    "parameters" | "cluster" | "hba"
-  >,
+  { parameters, cluster, hba }: ConfigValues,
 ): Record<string, string> {
   return {
     ...parameters,

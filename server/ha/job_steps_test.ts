@@ -12,13 +12,16 @@ import {
   primaryReport,
   report,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { dueJob, type JobView, membersToRestart, nextJobStep } from "./jobs.ts";
 import {
   applySchedule,
+  dueJob,
   type JobAction,
+  type JobView,
+  membersToRestart,
+  nextJobStep,
   type RestartAction,
   type ScheduledJob,
-} from "./schedule.ts";
+} from "./jobs.ts";
 
 const ALL: RestartAction = {
   kind: "restart",
@@ -34,7 +37,7 @@ function job(
   action: JobAction,
   more: Partial<ScheduledJob> = {},
 ): ScheduledJob {
-  const { jobs } = applySchedule([], {
+  const { state: jobs } = applySchedule([], {
     type: "add",
     request: { action, atMs: 5, createdAtMs: 0, author: "" },
   }, 1);

@@ -8,24 +8,197 @@ import { type Observations, whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { valuePart } from "../platform/state/machine.ts";
 import type { Ha } from "./ha.ts";
-import { requestMemberTask } from "./member_tasks.ts";
-import { switchOver } from "./operator_requests.ts";
-import {
-  isActiveJob,
-  type JobAction,
-  type JobProgress,
-  type RestartAction,
-  SCHEDULE,
-  type ScheduledJob,
-} from "./schedule.ts";
+import { requestMemberTask, switchOver } from "./operator_requests.ts";
 
+const MAX_ACTIVE_JOBS = 20;
+const MAX_ENDED_JOBS = 20;
 const IDLE_POLL_MS = 500;
 const BUSY_POLL_MS = 50;
 
 const LOG = logger("postgresql");
 /** A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon. */
 const MAX_JOB_DELAY_MS = 600_000;
+
+/** A switchover or a rolling restart. */
+export type JobAction =
+  | {
+    readonly kind: "switchover";
+    readonly target: number | null;
+    readonly from: number | null;
+  }
+  | RestartAction;
+
+/** Restarts the members that meet all conditions when the job starts. */
+export interface RestartAction {
+  readonly kind: "restart";
+  /** Null for all. */
+  readonly nodes: readonly number[] | null;
+  readonly role: "primary" | "standby" | null;
+  readonly pending: boolean;
+  readonly inPlace: boolean;
+}
+
+/** How far a job is. It is replicated, so that the next leader goes on from there. */
+interface JobProgress {
+  readonly state: "waiting" | "running" | "done" | "failed" | "cancelled";
+  /** What the job does now, or how it ended. */
+  readonly text: string;
+  /** When the current step began, or the job ended. */
+  readonly sinceMs: number;
+  /** The epoch at the job's start. */
+  readonly epoch: number;
+  /** The members that are left to restart, in order. */
+  readonly queue: readonly number[];
+  /** The cluster's last task number before the turn of the first member in the queue. */
+  readonly afterTask: number;
+  readonly restarted: readonly number[];
+  /** Whether to look for pending restarts again at the end, when the primary may have lowered a limit. */
+  readonly hasSecondPass: boolean;
+}
+
+/** An operator's request for a job. */
+interface JobRequest {
+  readonly action: JobAction;
+  /** When to start; null for at once. */
+  readonly atMs: number | null;
+  readonly createdAtMs: number;
+  readonly author: string;
+}
+
+/** Work that the leader carries out without its operator. */
+export interface ScheduledJob extends JobRequest, JobProgress {
+  readonly id: number;
+  /** Counts the updates, so that one based on an old state is refused. */
+  readonly revision: number;
+}
+
+/** A change of the schedule. */
+export type ScheduleCommand =
+  | { readonly type: "add"; readonly request: JobRequest }
+  | { readonly type: "cancel"; readonly id: number; readonly atMs: number }
+  | {
+    readonly type: "update";
+    readonly id: number;
+    readonly revision: number;
+    readonly progress: Partial<JobProgress>;
+  };
+
+/** The result of a {@linkcode ScheduleCommand}. */
+type ScheduleResult =
+  | { readonly kind: "done"; readonly job: ScheduledJob }
+  | { readonly kind: "conflict" | "not_found"; readonly why: string };
+
+/** Whether a job waits or runs. */
+function isActiveJob({ state }: Pick<JobProgress, "state">): boolean {
+  return state === "waiting" || state === "running";
+}
+
+/** Applies a command. The jobs are ordered by their last change. */
+export function applySchedule(
+  jobs: readonly ScheduledJob[],
+  command: ScheduleCommand,
+  index: number,
+): {
+  readonly state: readonly ScheduledJob[];
+  readonly result: ScheduleResult;
+} {
+  const result = command.type === "add"
+    ? addJob(jobs, command.request, index)
+    : changeJob(jobs, command);
+  if (result.kind !== "done") return { state: jobs, result };
+  const all = [...jobs.filter(({ id }) => id !== result.job.id), result.job];
+  const dropped = all.filter((job) => !isActiveJob(job)).slice(
+    0,
+    -MAX_ENDED_JOBS,
+  );
+  return { state: all.filter((job) => !dropped.includes(job)), result };
+}
+
+/** Why a job that starts at that time (null for at once) can't be added; null if it can. */
+export function whyNoNewJob(
+  jobs: readonly ScheduledJob[],
+  atMs: number | null,
+): string | null {
+  const active = jobs.filter(isActiveJob);
+  if (active.length >= MAX_ACTIVE_JOBS) {
+    return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
+  }
+  const other = active.find((job) =>
+    job.atMs === atMs || atMs === null && job.state === "running"
+  );
+  if (!other) return null;
+  return `Job ${other.id}, a ${other.action.kind} by ${other.author}, ${
+    atMs === null ? "is under way" : "starts at that time"
+  }; wait for it, or cancel it with pgraft ctl flush ${other.id}`;
+}
+
+function addJob(
+  jobs: readonly ScheduledJob[],
+  request: JobRequest,
+  id: number,
+): ScheduleResult {
+  const why = whyNoNewJob(jobs, request.atMs);
+  if (why !== null) return { kind: "conflict", why };
+  const job: ScheduledJob = {
+    ...request,
+    id,
+    revision: 0,
+    state: "waiting",
+    text: "",
+    sinceMs: request.atMs ?? request.createdAtMs,
+    epoch: 0,
+    queue: [],
+    afterTask: 0,
+    restarted: [],
+    hasSecondPass: false,
+  };
+  return { kind: "done", job };
+}
+
+function changeJob(
+  jobs: readonly ScheduledJob[],
+  command: Exclude<ScheduleCommand, { type: "add" }>,
+): ScheduleResult {
+  const { id } = command;
+  const job = jobs.find((one) => one.id === id);
+  if (!job) return { kind: "not_found", why: `There is no job ${id}` };
+  if (!isActiveJob(job)) {
+    return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
+  }
+  const next = { ...job, revision: job.revision + 1 };
+  if (command.type === "update") {
+    return command.revision === job.revision
+      ? { kind: "done", job: { ...next, ...command.progress } }
+      : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
+  }
+  if (job.state === "running" && job.action.kind === "switchover") {
+    return {
+      kind: "conflict",
+      why: `The switchover of job ${id} has begun; wait for its end`,
+    };
+  }
+  const text = job.state === "running"
+    ? "Cancelled; a restart that has begun goes on"
+    : "Cancelled before its start";
+  return {
+    kind: "done",
+    job: { ...next, state: "cancelled", text, sinceMs: command.atMs },
+  };
+}
+
+/** The scheduled and running jobs, and the last that ended. */
+export const SCHEDULE = valuePart<
+  readonly ScheduledJob[],
+  ScheduleCommand,
+  ScheduleResult
+>({
+  id: 9,
+  name: "schedule",
+  empty: [],
+  apply: (jobs, command, { index }) => applySchedule(jobs, command, index),
+});
 
 /** The input for a job's next step. */
 export function jobViewOf(ha: Ha): JobView {

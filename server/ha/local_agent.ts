@@ -23,7 +23,7 @@ import { logger } from "../platform/observe/logger.ts";
 import type { AgentReports } from "./agent_reports.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { agentGraceMs } from "./policy_loop.ts";
-import { createRoleHook, type RoleHook } from "./role_hook.ts";
+import { RoleHook } from "./role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
@@ -86,18 +86,7 @@ export class LocalAgent {
     const state = (): ClusterState => node.state(CLUSTER);
     const log: InstanceLog = (level, message, fields) =>
       LOG[level](message, fields);
-    const hook = createRoleHook({
-      command: postgresql.onRoleChange,
-      timeoutMs: postgresql.onRoleChangeTimeoutMs,
-      env: {
-        PGRAFT_NODE_ID: String(id),
-        PGRAFT_NODE_NAME: node.name,
-        PGRAFT_CLUSTER: cluster.name,
-      },
-      clock,
-      wallMs: () => Date.now(),
-      log,
-    });
+    const hook = new RoleHook(node, log);
     const agent = await startAgent({
       id,
       instance: local.instance,
@@ -133,7 +122,7 @@ export class LocalAgent {
         propose: (command) => node.internal.propose(CLUSTER, command),
         broadcast(seen): void {
           hook.observe(seen);
-          const [roleChange, router] = [hook.last(), routerReport()];
+          const [roleChange, router] = [hook.last, routerReport()];
           const report = {
             ...seen,
             ...roleChange && { roleChange },

@@ -9,7 +9,6 @@ import {
   type MemberTask,
   newestGrant,
   newestRule,
-  type SyncRule,
   type Tags,
 } from "../../pg/cluster/mod.ts";
 import {
@@ -27,7 +26,6 @@ import {
   formatClusterSettings,
 } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
-import type { PostgresStatus } from "./metrics.ts";
 import { describeHookFailure } from "./role_hook.ts";
 import type {
   ClusterJson,
@@ -84,7 +82,8 @@ export function syncToJson(ha: Ha): ClusterJson["sync"] {
     mode: state.mode,
     standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
     required: rule.required,
-    degraded: isDegraded(state, rule),
+    degraded: state.mode !== "off" && rule.required === 0 &&
+      state.members.size > 1,
   };
 }
 
@@ -107,7 +106,7 @@ export function memberPostgresToJson(
     postgresql_version: report?.version ?? member.version,
     timeline: report?.timeline ?? 0,
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
-    lag_bytes: lagOf(ha, state, report),
+    lag_bytes: lagOf(ha, report),
     replay_lag_bytes: replayLagOf(report),
     upstream_id: isHeard && report?.following?.streaming
       ? report.following.upstream
@@ -154,7 +153,7 @@ export function whyPrimaryRefusesLogins(ha: Ha): string | null {
 }
 
 /** Whether a primary is open and clients can log in there. */
-function acceptsClients(report: AgentReport | null): boolean {
+export function acceptsClients(report: AgentReport | null): boolean {
   return report?.primary?.open === true && report.loginsRefused === undefined;
 }
 
@@ -231,7 +230,7 @@ export function configVersionsToJson(
   return { versions: versions.toReversed() };
 }
 
-function roleChangeToJson(
+export function roleChangeToJson(
   change: RoleChange | undefined,
 ): MemberPostgresJson["role_change"] {
   if (change === undefined) return null;
@@ -271,48 +270,18 @@ function roleOf(
   return report.role;
 }
 
-function lagOf(
-  ha: Ha,
-  state: ClusterState,
-  report: AgentReport | null,
-): number | null {
-  const primary = currentPrimary(state);
+/** How far a member is behind the primary, in bytes. */
+export function lagOf(ha: Ha, report: AgentReport | null): number | null {
+  const primary = currentPrimary(ha.state());
   const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
   if (flushLsn === undefined || !report?.position) return null;
   return Math.max(0, flushLsn - report.position.lsn);
 }
 
-function replayLagOf(report: AgentReport | null): number | null {
+export function replayLagOf(report: AgentReport | null): number | null {
   return report?.role === "standby" && report.position
     ? Math.max(0, report.position.lsn - report.replayLsn)
     : null;
-}
-
-/** The values for the metrics of a node's PostgreSQL. */
-export function postgresStatus(
-  ha: Ha,
-  id: number,
-): PostgresStatus {
-  const state = ha.state();
-  const report = ha.reports.report(id);
-  const rule = newestRule(state);
-  const gaps = state.history.flatMap(({ gapMs }) => gapMs ?? []);
-  return {
-    epoch: newestGrant(state)?.epoch ?? 0,
-    role: report?.role ?? null,
-    open: acceptsClients(report),
-    lagBytes: lagOf(ha, state, report),
-    replayLagBytes: replayLagOf(report),
-    streaming: report?.state === "streaming",
-    pendingRestart: report?.config.pendingRestart.length ?? 0,
-    configRefused: Boolean(report?.config.fault),
-    maintenance: state.members.get(id)?.maintenance ?? false,
-    roleHookFailed: Boolean(roleChangeToJson(report?.roleChange)?.trouble),
-    syncWaiters: report?.primary?.syncWaiters ?? 0,
-    degraded: rule !== null && isDegraded(state, rule),
-    paused: state.paused,
-    lastGapMs: gaps.at(-1) ?? null,
-  };
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */
@@ -323,10 +292,6 @@ export function countFailoverCandidates(ha: Ha): number | null {
     !tags.nofailover && !maintenance && !leaving && !ha.reports.isLost(id) &&
     ha.reports.report(id)?.state === "streaming"
   ).length;
-}
-
-function isDegraded({ mode, members }: ClusterState, rule: SyncRule): boolean {
-  return mode !== "off" && rule.required === 0 && members.size > 1;
 }
 
 /** The policy's findings and next command (`/v1/explain`). */

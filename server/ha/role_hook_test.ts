@@ -1,12 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { systemClock } from "../../base/mod.ts";
 import type { AgentReport, RoleChange } from "../../pg/policy/mod.ts";
-import {
-  createRoleHook,
-  describeHookFailure,
-  type RoleHook,
-} from "./role_hook.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import { describeHookFailure, RoleHook } from "./role_hook.ts";
 
 const LIMIT_MS = 10_000;
 
@@ -73,14 +69,18 @@ async function withScript(run: (kit: Kit) => Promise<void>): Promise<void> {
           `#!/bin/sh\ncd ${directory}\n${script}\n`,
         );
         await Deno.chmod(command, 0o755);
-        return createRoleHook({
-          command,
-          timeoutMs,
-          env: { PGRAFT_NODE_ID: "7" },
-          clock: systemClock(),
-          wallMs: () => 1000,
-          log: (level, message) => log.push(`${level}: ${message}`),
+        const { local } = await idleNode([
+          "--node-id=7",
+          "--cluster-members=7@127.0.0.1:7400",
+        ]);
+        Object.assign(local.config.postgresql, {
+          onRoleChange: command,
+          onRoleChangeTimeoutMs: timeoutMs,
         });
+        return new RoleHook(
+          local,
+          (level, message) => log.push(`${level}: ${message}`),
+        );
       },
       written: async () =>
         (await Deno.readTextFile(join(directory, "out")).catch(() => ""))
@@ -105,7 +105,7 @@ async function until<T>(
 
 function ended(hook: RoleHook, role: string): Promise<RoleChange> {
   return until(() => {
-    const last = hook.last();
+    const last = hook.last;
     return last?.role === role && last.state !== "running" ? last : null;
   });
 }
@@ -158,9 +158,11 @@ Deno.test("of roles that change while the command runs only the last is told", (
 Deno.test("how it ended is kept and said: by itself, at the deadline with its children, or not at all", () =>
   withScript(async (kit) => {
     const failing = await kit.hook("echo no such address >&2; exit 3");
+    const beforeMs = Date.now();
     failing.observe(report("standby"));
     const { exitCode, said, atMs, ...rest } = await ended(failing, "standby");
-    assertEquals([exitCode, said, atMs], [3, "no such address", 1000]);
+    assertEquals([exitCode, said], [3, "no such address"]);
+    assert(atMs >= beforeMs);
     assertEquals(
       describeHookFailure({ exitCode, said, atMs, ...rest }),
       "ended with 3",
@@ -198,25 +200,18 @@ Deno.test("a stop ends the command that runs, and tells of PostgreSQL's end wher
     hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
     await hook.stop(false);
-    assertEquals(hook.last()?.exitCode, null);
+    assertEquals(hook.last?.exitCode, null);
     const other = await kit.hook('echo "$1" >> out');
     other.observe(report("primary", true));
     await ended(other, "primary");
     await other.stop(true);
     assertEquals((await kit.written()).slice(-2), ["primary", "none"]);
-    assert(other.last()?.state === "done");
+    assert(other.last?.state === "done");
   }));
 
 Deno.test("without a command nothing is run", async () => {
-  const hook = createRoleHook({
-    command: null,
-    timeoutMs: LIMIT_MS,
-    env: {},
-    clock: systemClock(),
-    wallMs: () => 0,
-    log: () => {},
-  });
+  const hook = new RoleHook((await idleNode()).local, () => {});
   hook.observe(report("standby"));
-  assertEquals(hook.last(), null);
+  assertEquals(hook.last, null);
   await hook.stop(true);
 });

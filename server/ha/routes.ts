@@ -24,22 +24,28 @@ import { Question } from "../platform/peers/question.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
 import { AUTHOR_FIELDS, formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
-import { jobViewOf, membersToRestart } from "./jobs.ts";
+import {
+  type JobAction,
+  jobViewOf,
+  membersToRestart,
+  SCHEDULE,
+  type ScheduleCommand,
+  type ScheduledJob,
+  whyNoNewJob,
+} from "./jobs.ts";
 import {
   checkDrill,
+  checkFailover,
   checkMemberStop,
+  checkSwitchover,
   crashForDrill,
+  failOver,
   type MemberTaskRequest,
   requestMemberTask,
   setMaintenance,
-  stopMember,
-} from "./member_tasks.ts";
-import {
-  checkFailover,
-  checkSwitchover,
-  failOver,
   setPaused,
   setTags,
+  stopMember,
   switchOver,
   waitForEpochAfter,
 } from "./operator_requests.ts";
@@ -49,13 +55,6 @@ import {
   historyToJson,
   tagsToJson,
 } from "./responses.ts";
-import {
-  type JobAction,
-  SCHEDULE,
-  type ScheduleCommand,
-  type ScheduledJob,
-  whyNoNewJob,
-} from "./schedule.ts";
 import {
   DRILL_RESPONSE,
   DRY_RUN_RESPONSE,

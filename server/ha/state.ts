@@ -3,6 +3,7 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
+  currentPrimary,
   decodeClusterCommand,
   decodeState,
   EMPTY_STATE,
@@ -52,4 +53,12 @@ export function onClusterChange(
     ({ term, leaderId } = now);
     listener();
   });
+}
+
+/** The epoch in which this node is the open primary; 0 while it is not. */
+export function ownOpenEpoch(node: LocalNode): number {
+  const state = node.state(CLUSTER);
+  return state.phase.kind === "open" && currentPrimary(state)?.id === node.id
+    ? state.phase.epoch
+    : 0;
 }

@@ -15,13 +15,15 @@ import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { Ha } from "./ha.ts";
 import {
+  CLUSTER_METRICS,
   type ClusterAvailability,
-  defineClusterMetrics,
-  definePostgresMetrics,
+  POSTGRES_METRICS,
 } from "./metrics.ts";
 import {
+  acceptsClients,
   countFailoverCandidates,
-  postgresStatus,
+  lagOf,
+  replayLagOf,
   serviceToJson,
   syncToJson,
   tagsToJson,
@@ -176,7 +178,8 @@ function streamsWithin(
   if (report?.state !== "streaming" || report.loginsRefused !== undefined) {
     return false;
   }
-  const { lagBytes, replayLagBytes } = postgresStatus(ha, id);
+  const lagBytes = lagOf(ha, report);
+  const replayLagBytes = replayLagOf(report);
   const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
   return (lagBytes ?? Infinity) + unapplied <= maxLagBytes;
 }
@@ -188,7 +191,7 @@ function isPrimary(ha: Ha): boolean {
   const { phase } = ha.state();
   return phase.kind === "open" &&
     currentPrimary(ha.state())?.id === id &&
-    postgresStatus(ha, id).open;
+    acceptsClients(ha.reports.report(id));
 }
 
 /** Null if this node is no standby that clients should read from. */
@@ -261,9 +264,12 @@ export function unixSeconds(atMs: number = Date.now()): number {
 
 export function defineHaMetrics(ha: Ha): void {
   const { metrics: { registry }, id } = ha.node;
-  definePostgresMetrics(
-    registry,
-    () => ha.local && ha.reports.isStarted ? postgresStatus(ha, id) : null,
+  registry.read(
+    () =>
+      ha.local && ha.reports.isStarted
+        ? { ha, state: ha.state(), report: ha.reports.report(id) }
+        : null,
+    POSTGRES_METRICS,
   );
-  defineClusterMetrics(registry, () => availabilityOf(ha));
+  registry.read(() => availabilityOf(ha), CLUSTER_METRICS);
 }

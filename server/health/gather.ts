@@ -13,7 +13,7 @@ import {
 } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
-import type { BootstrapPeer } from "../members/bootstrap_decision.ts";
+import type { BootstrapPeer } from "../members/bootstrap.ts";
 import type { Members } from "../members/members.ts";
 import {
   configValue,

@@ -9,9 +9,9 @@ import {
 import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson } from "../backup/routes.ts";
+import { SCHEDULE } from "../ha/jobs.ts";
 import { countFailoverCandidates, historyToJson } from "../ha/responses.ts";
 import { jobToJson } from "../ha/routes.ts";
-import { SCHEDULE } from "../ha/schedule.ts";
 import {
   booleanParameter,
   defineRoute,

@@ -1,11 +1,16 @@
+import { dirname } from "node:path";
 import {
   currentUserAndGroup,
   findAccount,
   formatHostPort,
   type HostPort,
   messageOf,
+  type OsAccount,
 } from "../../base/mod.ts";
-import { validatePostgresSettings } from "../ha/local_postgres.ts";
+import {
+  type SettingFault,
+  validatePostgresSettings,
+} from "../ha/local_postgres.ts";
 import type { LoadConfigResult } from "../platform/config/load.ts";
 import {
   configValue,
@@ -15,16 +20,23 @@ import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../platform/config/sources.ts";
 import { certificateProblems } from "../platform/http/credentials.ts";
+import { createConfiguredDirectory } from "../platform/os/data_directory.ts";
+import { raisePriority } from "../platform/os/process_control.ts";
 import {
+  chownEmptyDirectory,
+  makeDirectoryFor,
   resolveTrustedPath,
   ROOT_ONLY,
   type TrustedOwners,
 } from "../platform/os/root_files.ts";
-import { dueCertificate } from "./own_certificate.ts";
-import { withoutUnmadeTls } from "./secret.ts";
+import { keepThreadModuleReadable } from "../platform/os/thread_module.ts";
+import { becomeUser, raiseHardFileLimit } from "../platform/os/user.ts";
+import { dueCertificate, withoutUnmadeTls } from "./secret.ts";
 
 const FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
 const CAP_NET_BIND_SERVICE = 1n << 10n;
+/** File descriptors needed besides the two for each router session. */
+const OTHER_FILES = 4096;
 
 /** A configuration without errors. */
 export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
@@ -37,7 +49,7 @@ export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
  * @param trusted The users and groups that may change the files.
  * @returns The error message; null if all files are safe.
  */
-export async function findUntrustedFile(
+async function findUntrustedFile(
   { config, sources }: ValidConfig,
   trusted: TrustedOwners,
 ): Promise<string | null> {
@@ -55,7 +67,7 @@ export async function findUntrustedFile(
 }
 
 /** Returns whether only root can change the configuration files. */
-export async function isConfigRootOnly(
+async function isConfigRootOnly(
   { sources }: ValidConfig,
 ): Promise<boolean> {
   const ways = filesOf(sources).map((path) =>
@@ -105,7 +117,7 @@ export async function checkHost(
 
 async function contentProblems(
   config: NodeConfig,
-): Promise<{ setting: string; message: string }[]> {
+): Promise<SettingFault[]> {
   const problems = [
     ...await certificateProblems(config),
     ...await validatePostgresSettings(config),
@@ -134,7 +146,7 @@ function problemOf(
 }
 
 /** Returns the names of the settings that use a privileged port. */
-export function privilegedPortSettings(
+function privilegedPortSettings(
   { raft, api, router, bridge }: NodeConfig,
 ): string[] {
   const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
@@ -244,5 +256,86 @@ function tryToListen(setting: string, address: HostPort): void {
         : `Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`,
       { cause: error },
     );
+  }
+}
+
+/**
+ * Does the setup that needs root, then switches the process to `os_user` permanently. After that, no file, link or
+ * program of that user can cause an action as root.
+ *
+ * @param loaded The node's configuration, as root reads it.
+ * @param options Whether the node will run.
+ * @throws {Error} When there is no such user, or the system does not allow it.
+ */
+export async function dropRootPrivileges(
+  loaded: ValidConfig,
+  { runs }: {
+    /** Whether the node will run. If not, nothing is created or changed. */
+    readonly runs: boolean;
+  },
+): Promise<void> {
+  const { config } = loaded;
+  const account = nodeAccount(config.postgresql.osUser);
+  const { name, uid, gid, home } = account;
+  // A user who can write the configuration could choose the account that pgraft runs as.
+  const open = await findUntrustedFile(loaded, { uids: [0, uid], gids: [gid] });
+  if (open !== null) throw new Error(open);
+  if (runs) {
+    raiseHardFileLimit(2 * config.router.maxConnections + OTHER_FILES);
+    raisePriority(config.node.nice);
+    // If os_user can edit the paths, root must not give that user ownership of them.
+    if (await isConfigRootOnly(loaded)) await makeDirectories(config, account);
+  }
+  const findProgram = keepThreadModuleReadable();
+  becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
+  findProgram();
+  // Set the environment as a login does, so that programs use this user's home directory.
+  Deno.env.set("HOME", isDirectory(home) ? home : config.node.dataDir);
+  Deno.env.set("USER", name);
+  Deno.env.set("LOGNAME", name);
+}
+
+/** Looks up the user that root becomes. Throws if it is missing or is root. */
+export function nodeAccount(name: string): OsAccount {
+  const account = findAccount(name);
+  if (account === null) {
+    throw new Error(
+      `There is no user ${name}, as which pgraft and PostgreSQL run when root starts them: ` +
+        `make it with useradd --system ${name}, or set os_user in [postgresql]`,
+    );
+  }
+  if (account.uid !== 0) return account;
+  throw new Error(
+    `PostgreSQL refuses to run as "${name}", which is root, and so does pgraft: set os_user to an ordinary user, such as postgres`,
+  );
+}
+
+async function makeDirectories(
+  { node, postgresql }: NodeConfig,
+  account: OsAccount,
+): Promise<void> {
+  await createConfiguredDirectory(
+    "data_dir in [node]",
+    node.dataDir,
+    async () => {
+      if (await makeDirectoryFor(node.dataDir, account)) return;
+      await chownEmptyDirectory(node.dataDir, account);
+    },
+  );
+  if (!postgresql.managed) return;
+  // The data directory is created under a temporary name in its parent, then renamed.
+  const { dataDir } = postgresql;
+  await createConfiguredDirectory(
+    "data_dir in [postgresql]",
+    dataDir,
+    () => makeDirectoryFor(dirname(dataDir), account),
+  );
+}
+
+function isDirectory(path: string): boolean {
+  try {
+    return Deno.statSync(path).isDirectory;
+  } catch {
+    return false;
   }
 }

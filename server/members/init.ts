@@ -40,13 +40,17 @@ import {
   generateAuthority,
   generateTlsKey,
 } from "./authority.ts";
-import { dropRootPrivileges, nodeAccount } from "./drop_root.ts";
 import {
   checkHost,
   checkPortsAvailable,
+  dropRootPrivileges,
+  nodeAccount,
   type ValidConfig,
 } from "./host_checks.ts";
 import {
+  ADMISSION,
+  type Admission,
+  type AdmissionRequest,
   createJoinToken,
   decryptJoinMessage,
   encryptJoinMessage,
@@ -55,9 +59,11 @@ import {
   parseJoinToken,
   pinOf,
 } from "./join_token.ts";
-import { readApiPin } from "./own_certificate.ts";
-import { ADMISSION, type Admission, type AdmissionRequest } from "./schemas.ts";
-import { generateClusterSecret, makeOwnCertificate } from "./secret.ts";
+import {
+  generateClusterSecret,
+  makeOwnCertificate,
+  readApiPin,
+} from "./secret.ts";
 
 /** With the first node they make a cluster of three. */
 const FIRST_TOKENS = 2;

@@ -7,6 +7,7 @@ import {
   randomBytes,
   X509Certificate,
 } from "node:crypto";
+import * as v from "valibot";
 import {
   formatDuration,
   formatHostPort,
@@ -15,6 +16,7 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
+import type { JsonOf } from "../platform/http/schemas.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import type { MemberTable } from "../platform/state/parts.ts";
 
@@ -32,6 +34,8 @@ const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{83})@(\S+)$/;
 const MAX_CLOCK_OFFSET_MS = 300_000;
 const MINUTE_MS = 60_000;
 const MAX_NODE_ID = 1000;
+/** Root writes these into a configuration, where a line break would add a setting. */
+const LINE = v.pipe(v.string(), v.regex(/^.+$/));
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
 export interface JoinToken {
@@ -197,7 +201,7 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
 }
 
 /** A join token that has been used. Each takes a node ID for good, which bounds their number. */
-export interface UsedJoinToken {
+interface UsedJoinToken {
   readonly tokenId: string;
   /** The run of `pgraft init` that used it. Its retries get the same result. */
   readonly attempt: string;
@@ -211,32 +215,9 @@ export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
 }
 
 /** The result of {@linkcode UseJoinToken}. */
-export type JoinTokenResult =
+type JoinTokenResult =
   | { readonly kind: "admitted" | "used"; readonly nodeId: number }
   | { readonly kind: "full" };
-
-/** Uses a token up, and gives its node the lowest ID that no node has had. */
-export function applyJoin(
-  joins: readonly UsedJoinToken[],
-  { tokenId, attempt, takenIds }: UseJoinToken,
-): {
-  readonly joins: readonly UsedJoinToken[];
-  readonly result: JoinTokenResult;
-} {
-  const earlier = joins.find((one) => one.tokenId === tokenId);
-  if (earlier) {
-    const kind = earlier.attempt === attempt ? "admitted" : "used";
-    return { joins, result: { kind, nodeId: earlier.nodeId } };
-  }
-  const taken = new Set([...takenIds, ...joins.map(({ nodeId }) => nodeId)]);
-  let nodeId = 1;
-  while (taken.has(nodeId)) nodeId += 1;
-  if (nodeId > MAX_NODE_ID) return { joins, result: { kind: "full" } };
-  return {
-    joins: [...joins, { tokenId, attempt, nodeId }],
-    result: { kind: "admitted", nodeId },
-  };
-}
 
 export const USED_JOIN_TOKENS = valuePart<
   readonly UsedJoinToken[],
@@ -246,8 +227,48 @@ export const USED_JOIN_TOKENS = valuePart<
   id: 8,
   name: "joins",
   empty: [],
-  apply: (former, use) => {
-    const { joins, result } = applyJoin(former, use);
-    return { state: joins, result };
+  // Gives the node the lowest ID that no node has had.
+  apply: (state, { tokenId, attempt, takenIds }) => {
+    const earlier = state.find((one) => one.tokenId === tokenId);
+    if (earlier) {
+      const kind = earlier.attempt === attempt ? "admitted" : "used";
+      return { state, result: { kind, nodeId: earlier.nodeId } };
+    }
+    const taken = new Set([...takenIds, ...state.map(({ nodeId }) => nodeId)]);
+    let nodeId = 1;
+    while (taken.has(nodeId)) nodeId += 1;
+    if (nodeId > MAX_NODE_ID) return { state, result: { kind: "full" } };
+    return {
+      state: [...state, { tokenId, attempt, nodeId }],
+      result: { kind: "admitted", nodeId },
+    };
   },
 });
+
+/** What a new node sends, encrypted with its token. */
+export const ADMISSION_REQUEST = v.object({
+  /** The same in every retry of one `pgraft init`. */
+  attempt: v.pipe(v.string(), v.uuid()),
+  name: v.optional(v.string()),
+  raftAddress: v.string(),
+  nowMs: v.number(),
+});
+
+/** What a member responds, encrypted with the token. */
+export const ADMISSION = v.object({
+  attempt: v.string(),
+  nodeId: v.number(),
+  clusterName: LINE,
+  peers: v.array(LINE),
+  superuser: LINE,
+  secret: v.string(),
+  caCertificates: v.string(),
+  caKey: v.string(),
+  tlsNames: v.array(LINE),
+});
+
+/** A new node's request. */
+export type AdmissionRequest = JsonOf<typeof ADMISSION_REQUEST>;
+
+/** All that a new node needs to join. */
+export type Admission = JsonOf<typeof ADMISSION>;

@@ -1,22 +1,18 @@
-import type { MemberStatus, RaftServer, RaftStatus } from "../../raft/mod.ts";
+import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import {
   type CallDeadline,
   Problem,
   requireTimeLeft,
 } from "../platform/http/problem.ts";
+import type { Founder } from "./bootstrap.ts";
 import { addressObjection } from "./join_token.ts";
 
 /** A change of members or leadership that an operator asks for. */
 export type LeaderOperation =
   | { readonly kind: "transfer"; readonly target: number }
-  | {
+  | Founder & {
     readonly kind: "add";
-    readonly id: number;
-    readonly incarnation: number;
-    readonly address: string;
-    /** The node's public key. */
-    readonly key: string;
     readonly role: "voter" | "witness" | "learner";
     readonly expectedIndex: number | null;
   }
@@ -27,13 +23,8 @@ export type LeaderOperation =
 const MEMBERSHIP_TIMEOUT_MS = 10_000;
 
 /** A node's request to join the cluster. */
-export interface JoinRequest {
+export interface JoinRequest extends Founder {
   readonly kind: "join";
-  readonly id: number;
-  readonly incarnation: number;
-  readonly address: string;
-  /** Its public key. */
-  readonly key: string;
 }
 
 /** A member's request to replace its public key. */
@@ -140,23 +131,16 @@ async function addJoiningNode(
   }
   const { kind: _, ...member } = request;
   if (former) {
-    refuseDuplicateId(status, former, request);
+    if (status.role === "leader" && former.active === true) {
+      throw new Problem(
+        "conflict",
+        `Node ${request.id} at ${former.address} is alive with another data directory; ` +
+          `stop it, or give the node at ${request.address} another id`,
+      );
+    }
     await raft.removeMember(request.id, { timeoutMs });
   }
   await raft.addMember(member, { timeoutMs });
-}
-
-function refuseDuplicateId(
-  status: RaftStatus,
-  former: MemberStatus,
-  request: JoinRequest,
-): void {
-  if (status.role !== "leader" || former.active !== true) return;
-  throw new Problem(
-    "conflict",
-    `Node ${request.id} at ${former.address} is alive with another data directory; ` +
-      `stop it, or give the node at ${request.address} another id`,
-  );
 }
 
 /** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */

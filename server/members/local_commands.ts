@@ -4,6 +4,7 @@ import {
   messageOf,
   openSocketPath,
   pollUntil,
+  removeIfThere,
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -44,7 +45,7 @@ export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
 }
 
 /** Queries the node on this machine over its socket. Returns null if it does not run. */
-export async function queryLocalNode<S extends v.GenericSchema>(
+async function queryLocalNode<S extends v.GenericSchema>(
   { api }: NodeConfig,
   schema: S,
   path: string,
@@ -79,14 +80,14 @@ export function queryLocalCluster(
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */
 async function stopLocalPostgres(
   config: NodeConfig,
-  warn: (message: string) => void,
+  warnings: string[],
 ): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
   const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
   const instance = createInstance(
     instanceOptions(config, {
       binaries,
-      log: (_level, message) => warn(message),
+      log: (_level, message) => warnings.push(message),
     }),
   );
   if (await instance.isOccupied()) await instance.stop("fast");
@@ -120,7 +121,7 @@ export async function stopLocalNode(
       "PostgreSQL is left as it is: pgraft stop --postgres stops it",
     ];
   }
-  await stopLocalPostgres(config, (line) => lines.push(line));
+  await stopLocalPostgres(config, lines);
   return [...lines, "PostgreSQL is stopped"];
 }
 
@@ -138,14 +139,6 @@ const MEMBER_FILES = [
   BACKUP_KEYS_FILE,
   RESTORED_FILE,
 ];
-
-/** Options of {@linkcode rejoinLocalNode}. */
-interface RejoinOptions {
-  /** The cluster's current secret; null for the one in `secret_file`. */
-  readonly secret: string | null;
-  /** Accept a node that has not heard of its removal. */
-  readonly force: boolean;
-}
 
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
 export async function refuseWipedNode(directory: string): Promise<void> {
@@ -182,12 +175,10 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   await signalNode(dataDir, "stop");
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines: string[] = [];
-  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  const instance = await stopLocalPostgres(config, lines);
   await instance?.removeData();
   for (const name of MEMBER_FILES) {
-    if (await hasFile(dataDir, name)) {
-      await Deno.remove(join(dataDir, name), { recursive: true });
-    }
+    await removeIfThere(join(dataDir, name));
   }
   return [...lines, `The data of node ${id} is deleted. Disable its service`];
 }
@@ -202,7 +193,12 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
  */
 export async function rejoinLocalNode(
   config: NodeConfig,
-  { secret, force }: RejoinOptions,
+  { secret, force }: {
+    /** The cluster's current secret; null for the one in `secret_file`. */
+    readonly secret: string | null;
+    /** Accept a node that has not heard of its removal. */
+    readonly force: boolean;
+  },
 ): Promise<string[]> {
   const { id, dataDir } = config.node;
   const lines: string[] = [];
@@ -268,7 +264,7 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
   const { dataDir } = config.node;
   const suffix = `aside-${Date.now()}`;
   const lines: string[] = [];
-  const instance = await stopLocalPostgres(config, (line) => lines.push(line));
+  const instance = await stopLocalPostgres(config, lines);
   if (instance !== null && (await instance.inspect()).kind !== "empty") {
     lines.push(
       `The former database is kept in ${await instance.moveAside(suffix)}`,

@@ -11,10 +11,9 @@ import {
   refuseSyncRace,
   resolveNodeBinaries,
 } from "../ha/local_postgres.ts";
-import { CLUSTER_RESPONSE } from "../ha/schemas.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/process_control.ts";
-import { lockLocalNode, queryLocalNode } from "./local_commands.ts";
+import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 
 /** Options of a major upgrade and of its rehearsal. */
 interface MajorUpgradeOptions {
@@ -31,7 +30,7 @@ async function checkCluster(
   config: NodeConfig,
 ): Promise<{ epoch: number; paused: boolean }> {
   const { id } = config.node;
-  const cluster = await queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await queryLocalCluster(config);
   if (!cluster) throw new Error(`Node ${id} does not run: start it`);
   const { primary, members, paused } = cluster;
   if (primary?.id !== id) {

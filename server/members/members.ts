@@ -17,7 +17,7 @@ import type { MemberList } from "../platform/peers/member_keys.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
-import type { BootstrapPeer, BootstrapResponse } from "./bootstrap_decision.ts";
+import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import {
   addressObjection,
   newcomerObjection,

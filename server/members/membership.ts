@@ -20,11 +20,6 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, type MemberInfo } from "../platform/state/parts.ts";
 import {
-  loadFounders,
-  removeBootstrapFile,
-  saveFounders,
-} from "./bootstrap.ts";
-import {
   type BootstrapDecision,
   bootstrapIdOf,
   type BootstrapPeer,
@@ -32,7 +27,10 @@ import {
   decideRaftBootstrap,
   type Founder,
   foundersOf,
-} from "./bootstrap_decision.ts";
+  loadFounders,
+  removeBootstrapFile,
+  saveFounders,
+} from "./bootstrap.ts";
 import { clockObjection, nameObjection } from "./join_token.ts";
 import type { Members } from "./members.ts";
 import { keepAuthority, makeOwnCertificate } from "./secret.ts";

@@ -18,7 +18,6 @@ import {
   type SingleMemberCluster,
   startSingleMemberCluster,
 } from "../../raft/mod.ts";
-import { CLUSTER_RESPONSE } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/process_control.ts";
@@ -26,7 +25,7 @@ import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { CLUSTER_SECRET } from "../platform/state/parts.ts";
 import { proposerOf } from "../platform/state/propose.ts";
-import { lockLocalNode, queryLocalNode } from "./local_commands.ts";
+import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { generateNextSecret } from "./secret.ts";
 
 /** How long another member has to answer. */
@@ -71,8 +70,7 @@ export async function openQuorumRecovery(
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const survey = await surveyOf(config, group, machine);
-  checkRecoverable(survey);
+  const survey = await checkRecoverable(config, group, machine);
   const kept = held.move();
   return {
     wasRunning,
@@ -81,7 +79,7 @@ export async function openQuorumRecovery(
     isLost: (named) => namesAllLostMembers(survey, named),
     commit: async () => {
       // A member may have come back while the operator was answering.
-      checkRecoverable(await surveyOf(config, group, machine));
+      await checkRecoverable(config, group, machine);
       const secret = await generateNextSecret(config);
       await proposeRecovery(config, group, survey, secret);
       await group.keep();
@@ -91,14 +89,9 @@ export async function openQuorumRecovery(
   };
 }
 
-function checkRecoverable(survey: RecoverySurvey): void {
-  const why = whyNotRecover(survey);
-  if (why !== null) throw new Error(why);
-}
-
 /** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
 async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
-  const cluster = await queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
+  const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
   if (cluster.leader_id !== 0) {
     throw new Error(
@@ -107,8 +100,7 @@ async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
   }
   const others = cluster.members.filter(({ id }) => id !== config.node.id)
     .map(({ id, raft_address: address }) => ({ id, address }));
-  const answers = await Promise.all(others.map(isAnswering));
-  const answering = others.filter((_, at) => answers[at]);
+  const answering = await answeringOf(others);
   if (answering.length > 0) {
     throw new Error(describeAnsweringMembers(answering));
   }
@@ -143,29 +135,32 @@ async function openGroup(
   }
 }
 
-async function surveyOf(
+async function checkRecoverable(
   { node: { id } }: NodeConfig,
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
 ): Promise<RecoverySurvey> {
   const others = members.filter((member) => member.id !== id);
-  const answers = await Promise.all(others.map(isAnswering));
-  return {
+  const survey = {
     id,
     members,
-    answering: others.filter((_, at) => answers[at]).map((member) => member.id),
+    answering: (await answeringOf(others)).map((member) => member.id),
     state: machine.get(CLUSTER),
   };
+  const why = whyNotRecover(survey);
+  if (why !== null) throw new Error(why);
+  return survey;
 }
 
-/** Whether anything listens at a member's address. A frozen process counts. */
-async function isAnswering(
-  { address }: Pick<Member, "address">,
-): Promise<boolean> {
-  const place = parseHostPort(address);
-  if (place === null) return false;
-  const signal = AbortSignal.timeout(REACH_TIMEOUT_MS);
-  return (await probePort(place, signal)).kind === "listening";
+/** Returns the members at whose address anything listens. A frozen process counts. */
+async function answeringOf<M extends Pick<Member, "address">>(
+  members: readonly M[],
+): Promise<M[]> {
+  const probes = await Promise.all(members.map(({ address }) => {
+    const place = parseHostPort(address);
+    return place && probePort(place, AbortSignal.timeout(REACH_TIMEOUT_MS));
+  }));
+  return members.filter((_, at) => probes[at]?.kind === "listening");
 }
 
 async function proposeRecovery(
@@ -327,7 +322,7 @@ export function recoveryCommands(
 
 /** Says why a recovery is refused while other members answer. */
 function describeAnsweringMembers(
-  members: readonly { readonly id: number; readonly address: string }[],
+  members: readonly Pick<Member, "id" | "address">[],
 ): string {
   const places = members.map(({ id, address }) => `node ${id} at ${address}`);
   return `Something still answers for ${places.join(" and ")}. ` +

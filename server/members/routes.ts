@@ -33,6 +33,9 @@ import { logger } from "../platform/observe/logger.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { limitObjection } from "./authority.ts";
 import {
+  type Admission,
+  ADMISSION_REQUEST,
+  type AdmissionRequest,
   createJoinToken,
   decryptJoinMessage,
   encryptJoinMessage,
@@ -44,16 +47,7 @@ import {
   type UseJoinToken,
 } from "./join_token.ts";
 import type { Members } from "./members.ts";
-import {
-  type LocalAuthority,
-  readApiPin,
-  readAuthority,
-} from "./own_certificate.ts";
-import {
-  type Admission,
-  ADMISSION_REQUEST,
-  type AdmissionRequest,
-} from "./schemas.ts";
+import { type LocalAuthority, readApiPin, readAuthority } from "./secret.ts";
 
 const ID = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 const INDEX = v.pipe(v.number(), v.integer(), v.minValue(0));

@@ -1,6 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { threadModuleUrl } from "../platform/os/thread_module.ts";
+import { THREAD_NAME, threadModuleUrl } from "../platform/os/thread_module.ts";
 import { Libc } from "./loop/libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,

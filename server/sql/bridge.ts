@@ -9,11 +9,10 @@ import {
 } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
-import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { BridgeUser } from "./authentication.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
-import { type BridgeContext, MAX_CONNECTIONS } from "./context.ts";
+import { MAX_CONNECTIONS } from "./context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
 
 const LOG = logger("bridge");
@@ -23,11 +22,7 @@ const REFUSE_TIMEOUT_MS = 100;
 const ACCEPT_RETRY_MS = 100;
 
 /** Options of {@linkcode startBridge}. */
-interface BridgeOptions {
-  readonly context: BridgeContext;
-  /** The audit log for calls that change state. */
-  readonly audit: AuditLog;
-  readonly traces: () => boolean;
+export interface BridgeOptions extends Omit<SessionOptions, "guard" | "from"> {
   /** The socket; null without a PostgreSQL. */
   readonly socket: BridgeSocket | null;
   /** TCP; null for none. */
@@ -51,10 +46,9 @@ interface BridgeSocket {
  * @returns A handle that stops the listeners.
  */
 export async function startBridge(
-  { context, audit, traces, socket, tcp }: BridgeOptions,
+  { socket, tcp, ...shared }: BridgeOptions,
 ): Promise<BridgeListener> {
   const listeners: BridgeListener[] = [];
-  const shared = { context, audit, traces };
   if (socket) {
     const listener = await listenAt(socket);
     const guard = { kind: "trusted" } as const;
@@ -126,8 +120,6 @@ function acceptClients(
       }
     } finally {
       counts.connections -= 1;
-      connection.close();
-      clients.delete(connection);
     }
   }
 
@@ -142,11 +134,15 @@ function acceptClients(
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
       const connection = new ClientConnection(conn);
       const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
+      const served = isFull
+        ? refuse(connection)
+        : serve(connection, addressOf(conn));
       clients.set(
         connection,
-        isFull
-          ? refuse(connection, clients)
-          : serve(connection, addressOf(conn)),
+        served.finally(() => {
+          connection.close();
+          clients.delete(connection);
+        }),
       );
     }
   })().catch((error) => {
@@ -176,19 +172,14 @@ function addressOf({ remoteAddr }: Deno.Conn): string {
   return "hostname" in remoteAddr ? remoteAddr.hostname : "unix socket";
 }
 
-async function refuse(
-  connection: ClientConnection,
-  clients: Map<ClientConnection, Promise<void>>,
-): Promise<void> {
-  const fields = {
-    severity: "FATAL",
-    sqlState: "53300",
-    message: `The bridge serves ${MAX_CONNECTIONS} clients already`,
-    hint: `${NOT_ADMITTED_HINT}.`,
-  } as const;
-  await connection.write(errorResponse(fields), REFUSE_TIMEOUT_MS).catch(
-    () => {},
-  );
-  connection.close();
-  clients.delete(connection);
+function refuse(connection: ClientConnection): Promise<void> {
+  return connection.write(
+    errorResponse({
+      severity: "FATAL",
+      sqlState: "53300",
+      message: `The bridge serves ${MAX_CONNECTIONS} clients already`,
+      hint: `${NOT_ADMITTED_HINT}.`,
+    }),
+    REFUSE_TIMEOUT_MS,
+  ).catch(() => {});
 }

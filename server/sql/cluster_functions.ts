@@ -258,42 +258,6 @@ function recordRow(record: HistoryRecord): Record<string, unknown> {
   };
 }
 
-function explain(context: BridgeContext): unknown {
-  const { findings, members } = explainToJson(
-    context.ha.joined(),
-  );
-  return [...findings, ...members].map(({ member, code, text }) => ({
-    member,
-    code,
-    explanation: text,
-  }));
-}
-
-function replication(context: BridgeContext): unknown {
-  const ha = context.ha.joined();
-  const sync = syncToJson(ha)?.standbys;
-  const ids = Array.isArray(sync) ? sync : [];
-  return [...ha.state().members.keys()].map((id) => {
-    const postgres = memberPostgresToJson(ha, id);
-    const report = ha.reports.report(id);
-    return {
-      node_id: id,
-      name: context.node.nameOf(id),
-      role: postgres?.role,
-      state: postgres?.state,
-      epoch: report?.position?.epoch ?? 0,
-      upstream: report?.following?.upstream ?? null,
-      lsn: postgres?.lsn ?? null,
-      replay_lsn: report && report.replayLsn > 0
-        ? formatLsn(report.replayLsn)
-        : null,
-      lag_bytes: postgres?.lag_bytes ?? null,
-      sync: ids.includes(id),
-      streaming: report?.following?.streaming ?? false,
-    };
-  });
-}
-
 /** The operations for switchover, failover history and replication status. */
 export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_switchover: async (context, args, end) => {
@@ -307,10 +271,42 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     );
     return [{ primary_id: primary, epoch }];
   },
-  pgraft_explain: explain,
+  pgraft_explain: (context) => {
+    const { findings, members } = explainToJson(
+      context.ha.joined(),
+    );
+    return [...findings, ...members].map(({ member, code, text }) => ({
+      member,
+      code,
+      explanation: text,
+    }));
+  },
   pgraft_failover_history: (context) =>
     context.ha.joined().state().history.toReversed().map(recordRow),
-  replication,
+  replication: (context) => {
+    const ha = context.ha.joined();
+    const sync = syncToJson(ha)?.standbys;
+    const ids = Array.isArray(sync) ? sync : [];
+    return [...ha.state().members.keys()].map((id) => {
+      const postgres = memberPostgresToJson(ha, id);
+      const report = ha.reports.report(id);
+      return {
+        node_id: id,
+        name: context.node.nameOf(id),
+        role: postgres?.role,
+        state: postgres?.state,
+        epoch: report?.position?.epoch ?? 0,
+        upstream: report?.following?.upstream ?? null,
+        lsn: postgres?.lsn ?? null,
+        replay_lsn: report && report.replayLsn > 0
+          ? formatLsn(report.replayLsn)
+          : null,
+        lag_bytes: postgres?.lag_bytes ?? null,
+        sync: ids.includes(id),
+        streaming: report?.following?.streaming ?? false,
+      };
+    });
+  },
 };
 
 function clusterHealth(context: BridgeContext): string {
@@ -406,75 +402,8 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       source,
       message,
     })),
-  settings: ({ settings }) =>
-    settings.views().map((one) => ({
-      name: one.name,
-      setting: one.setting,
-      unit: one.unit,
-      scope: one.scope,
-      change: one.change,
-      file_setting: one.fileSetting,
-      state: one.state,
-      reason: one.reason,
-      description: one.description,
-    })),
+  settings: ({ settings }) => settings.views(),
 };
-
-function formation(context: BridgeContext): unknown {
-  const { node } = context;
-  const members = raftStatusOrNull(context)?.members ?? [];
-  return [{
-    cluster_name: node.clusterName,
-    cluster_id: node.clusterNumber,
-    state: node.stage,
-    waiting_for: node.waitingFor,
-    num_nodes: members.length,
-    voters: members.filter(({ role }) => role !== "learner").length,
-    reachable_nodes: members.filter((one) =>
-      context.node.isReachable(one)
-    ).length,
-    has_quorum: knownLeaderId(context) !== 0,
-  }];
-}
-
-function elections(context: BridgeContext): unknown {
-  const { heartbeatsSent, electionsStarted } = context.node.peers.traffic;
-  const settings = context.settings.views();
-  const ms = (name: string): number | null => {
-    const view = settings.find((one) => one.name === `pgraft.${name}`);
-    return view ? Number(view.setting) : null;
-  };
-  return [{
-    node_id: context.node.id,
-    state: raftStateName(context),
-    leader_id: knownLeaderId(context),
-    current_term: raftStatusOrNull(context)?.term ?? 0,
-    elections_triggered: electionsStarted,
-    heartbeats_sent: heartbeatsSent,
-    heartbeat_interval_ms: ms("heartbeat_interval"),
-    election_timeout_ms: ms("election_timeout"),
-  }];
-}
-
-function network(context: BridgeContext): unknown {
-  const { node } = context;
-  const others = node.status().members.filter(({ id }) => id !== node.id);
-  return others.map((member) => {
-    const link = node.peers.http.stats().get(member.id);
-    return {
-      node_id: member.id,
-      name: context.node.nameOf(member.id),
-      address: member.address,
-      is_reached: context.node.isReachable(member),
-      sending: link?.sending ?? false,
-      receiving: (link?.receivingSinceMs ?? null) !== null,
-      rtt_ms: link?.rttMs ?? null,
-      messages_received: link?.receivedMessages ?? 0,
-      messages_queued: link?.queuedMessages ?? 0,
-      messages_dropped: link?.droppedMessages ?? 0,
-    };
-  });
-}
 
 function health({ health }: BridgeContext): unknown {
   const seen = health.check();
@@ -492,9 +421,54 @@ function health({ health }: BridgeContext): unknown {
 
 /** The views of the cluster and of this node's role in it. */
 export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
-  cluster_formation: formation,
-  election_activity: elections,
-  network_status: network,
+  cluster_formation: (context) => {
+    const { node } = context;
+    const members = raftStatusOrNull(context)?.members ?? [];
+    return [{
+      cluster_name: node.clusterName,
+      cluster_id: node.clusterNumber,
+      state: node.stage,
+      waiting_for: node.waitingFor,
+      num_nodes: members.length,
+      voters: members.filter(({ role }) => role !== "learner").length,
+      reachable_nodes: members.filter((one) =>
+        context.node.isReachable(one)
+      ).length,
+      has_quorum: knownLeaderId(context) !== 0,
+    }];
+  },
+  election_activity: (context) => {
+    const { heartbeatsSent, electionsStarted } = context.node.peers.traffic;
+    const { live } = context.settings;
+    return [{
+      node_id: context.node.id,
+      state: raftStateName(context),
+      leader_id: knownLeaderId(context),
+      current_term: termOf(context),
+      elections_triggered: electionsStarted,
+      heartbeats_sent: heartbeatsSent,
+      heartbeat_interval_ms: live.heartbeatIntervalMs,
+      election_timeout_ms: live.electionTimeoutMs,
+    }];
+  },
+  network_status: ({ node }) => {
+    const others = node.status().members.filter(({ id }) => id !== node.id);
+    return others.map((member) => {
+      const link = node.peers.http.stats().get(member.id);
+      return {
+        node_id: member.id,
+        name: node.nameOf(member.id),
+        address: member.address,
+        is_reached: node.isReachable(member),
+        sending: link?.sending ?? false,
+        receiving: (link?.receivingSinceMs ?? null) !== null,
+        rtt_ms: link?.rttMs ?? null,
+        messages_received: link?.receivedMessages ?? 0,
+        messages_queued: link?.queuedMessages ?? 0,
+        messages_dropped: link?.droppedMessages ?? 0,
+      };
+    });
+  },
   health_status: health,
   cluster_events: (context) =>
     context.ha.joined().state().history.toReversed().map((record) => ({

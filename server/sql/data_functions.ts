@@ -1,3 +1,4 @@
+import { byteStringToBytes } from "../../raft/node/mod.ts";
 import {
   decodeKvResult,
   encodeKvOperation,
@@ -21,26 +22,25 @@ import {
   proposeOptions,
 } from "./context.ts";
 import { targetTableOf } from "./executor.ts";
-import { SQL_QUEUE } from "./queue.ts";
+import {
+  findSqlOperation,
+  operationToJson,
+  SQL_QUEUE,
+  submissionIndex,
+  submissionOf,
+  waitForSqlOperation,
+} from "./queue.ts";
 import {
   type BridgeArgument,
   encodeSqlText,
   formatTextOrHex,
   isoTime,
-  requireByteStringText,
   requireNumberArgument,
   requireText,
   requireTextArgument,
   SqlProblem,
 } from "./statement.ts";
 import { redactSqlLiterals } from "./statements.ts";
-import {
-  findSqlOperation,
-  operationToJson,
-  submissionIndex,
-  submissionOf,
-  waitForSqlOperation,
-} from "./submit.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
@@ -79,63 +79,6 @@ function keyOf(args: readonly BridgeArgument[]): string | null {
     : encodeSqlText(requireTextArgument(args, 0, "key"));
 }
 
-async function put(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<boolean> {
-  const key = keyOf(args);
-  if (key === null || (args[1] ?? null) === null) return false;
-  const value = encodeSqlText(requireTextArgument(args, 1, "value"));
-  const atMs = Date.now();
-  const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
-  await change(context, set, end);
-  context.counts.puts += 1;
-  return true;
-}
-
-async function remove(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<boolean> {
-  const key = keyOf(args);
-  if (key === null) return false;
-  const result = await change(context, {
-    type: "delete",
-    key,
-    rangeEnd: "",
-    returnPrevious: false,
-  }, end);
-  context.counts.deletes += 1;
-  return result.type === "delete" && result.deleted > 0;
-}
-
-async function get(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-): Promise<string | null> {
-  const key = keyOf(args);
-  if (key === null) return null;
-  const { node } = context;
-  const record = await node.read(() => node.state(KV).get(key));
-  context.counts.gets += 1;
-  return record === null
-    ? null
-    : requireByteStringText(record.value, `The value of "${args[0]}"`);
-}
-
-async function exists(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-): Promise<boolean> {
-  const key = keyOf(args);
-  if (key === null) return false;
-  const { node } = context;
-  context.counts.gets += 1;
-  return await node.read(() => node.state(KV).get(key) !== null);
-}
-
 function stats(context: BridgeContext): Record<string, number> {
   const { node, counts } = context;
   const { appliedIndex } = node.status();
@@ -161,22 +104,60 @@ function listHere({ node }: BridgeContext): unknown {
     version: record.version,
     create_revision: record.createRevision,
     mod_revision: record.modRevision,
-    created_at: timeOf(record.createdAtMs),
-    updated_at: timeOf(record.updatedAtMs),
+    // A key that was written before keys had timestamps has 0.
+    created_at: isoTime(record.createdAtMs || null),
+    updated_at: isoTime(record.updatedAtMs || null),
   }));
-}
-
-/** Null for a key that was written before keys had timestamps. */
-function timeOf(atMs: number): string | null {
-  return isoTime(atMs === 0 ? null : atMs);
 }
 
 /** The operations on the key-value store. */
 export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_kv_put: put,
-  pgraft_kv_get: get,
-  pgraft_kv_delete: remove,
-  pgraft_kv_exists: exists,
+  pgraft_kv_put: async (context, args, end) => {
+    const key = keyOf(args);
+    if (key === null || (args[1] ?? null) === null) return false;
+    const value = encodeSqlText(requireTextArgument(args, 1, "value"));
+    const atMs = Date.now();
+    const set = {
+      type: "put",
+      key,
+      value,
+      returnPrevious: false,
+      atMs,
+    } as const;
+    await change(context, set, end);
+    context.counts.puts += 1;
+    return true;
+  },
+  pgraft_kv_get: async (context, args) => {
+    const key = keyOf(args);
+    if (key === null) return null;
+    const { node } = context;
+    const record = await node.read(() => node.state(KV).get(key));
+    context.counts.gets += 1;
+    return record === null ? null : requireText(
+      byteStringToBytes(record.value),
+      `The value of "${args[0]}"`,
+    );
+  },
+  pgraft_kv_delete: async (context, args, end) => {
+    const key = keyOf(args);
+    if (key === null) return false;
+    const result = await change(context, {
+      type: "delete",
+      key,
+      rangeEnd: "",
+      returnPrevious: false,
+    }, end);
+    context.counts.deletes += 1;
+    return result.type === "delete" && result.deleted > 0;
+  },
+  pgraft_kv_exists: async (context, args) => {
+    const key = keyOf(args);
+    if (key === null) return false;
+    const { node } = context;
+    context.counts.gets += 1;
+    return await node.read(() => node.state(KV).get(key) !== null);
+  },
   pgraft_kv_list_keys: async ({ node }) => {
     const keys = await node.read(() =>
       node.state(KV).list(EVERYTHING, { limit: MAX_KEYS }).records
@@ -299,66 +280,25 @@ async function committed(
   );
 }
 
-function logStats({ node, counts }: BridgeContext): unknown {
-  node.status();
-  const { log } = node.state(REPLICATED_LOG);
-  const last = log.lastPosition();
-  return [{
-    log_size: last - log.firstPosition() + 1,
-    last_index: last,
-    commit_index: last,
-    last_applied: last,
-    replicated: last,
-    committed: last,
-    applied: last,
-    errors: counts.failedAppends,
-  }];
-}
-
-function logStatus({ node, counts }: BridgeContext): unknown {
-  const { commitIndex, lastIndex, appliedIndex } = node.status();
-  const { log } = node.state(REPLICATED_LOG);
-  const last = Math.min(log.lastPosition(), INTEGER_MAX);
-  return [{
-    node_id: node.id,
-    log_size: last - log.firstPosition() + 1,
-    last_index: last,
-    commit_index: last,
-    last_applied: last,
-    replicated: commitIndex === lastIndex,
-    committed: commitIndex === lastIndex,
-    applied: appliedIndex === commitIndex,
-    errors: counts.failedAppends,
-  }];
-}
-
-async function appendInTerm(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<true> {
-  const term = requireNumberArgument(args, 0, "term");
-  const now = context.node.status().term;
-  if (term !== now) {
-    throw new Problem(
-      "conflict",
-      `invalid term ${term}: the present one is ${now}`,
-    );
-  }
-  return await append(context, requireTextArgument(args, 1, "data"), end);
-}
-
-function positionOf(value: readonly unknown[]): number {
-  return requireNumberArgument(value as (number | null)[], 0, "index", {
-    min: 1,
-  });
+function positionOf(args: readonly BridgeArgument[]): number {
+  return requireNumberArgument(args, 0, "index", { min: 1 });
 }
 
 /** The operations on the replicated log. */
 export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_append_log: (context, args, end) =>
     append(context, requireTextArgument(args, 0, "data"), end),
-  pgraft_log_append: appendInTerm,
+  pgraft_log_append: async (context, args, end) => {
+    const term = requireNumberArgument(args, 0, "term");
+    const now = context.node.status().term;
+    if (term !== now) {
+      throw new Problem(
+        "conflict",
+        `invalid term ${term}: the present one is ${now}`,
+      );
+    }
+    return await append(context, requireTextArgument(args, 1, "data"), end);
+  },
   pgraft_read_log: async (context, args) =>
     JSON.stringify(await readEntry(context, positionOf(args))),
   pgraft_log_get_entry: async (context, args) => {
@@ -377,32 +317,43 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       commit_index: last,
     });
   },
-  pgraft_log_get_stats: logStats,
-  pgraft_log_status: logStatus,
+  pgraft_log_get_stats: ({ node, counts }) => {
+    node.status();
+    const { log } = node.state(REPLICATED_LOG);
+    const last = log.lastPosition();
+    return [{
+      log_size: last - log.firstPosition() + 1,
+      last_index: last,
+      commit_index: last,
+      last_applied: last,
+      replicated: last,
+      committed: last,
+      applied: last,
+      errors: counts.failedAppends,
+    }];
+  },
+  pgraft_log_status: ({ node, counts }) => {
+    const { commitIndex, lastIndex, appliedIndex } = node.status();
+    const { log } = node.state(REPLICATED_LOG);
+    const last = Math.min(log.lastPosition(), INTEGER_MAX);
+    return [{
+      node_id: node.id,
+      log_size: last - log.firstPosition() + 1,
+      last_index: last,
+      commit_index: last,
+      last_applied: last,
+      replicated: commitIndex === lastIndex,
+      committed: commitIndex === lastIndex,
+      applied: appliedIndex === commitIndex,
+      errors: counts.failedAppends,
+    }];
+  },
   pgraft_log_sync_with_leader: async ({ node }) => {
     node.requireMember();
     await node.raft.read(() => {});
     return true;
   },
 };
-
-async function submit(
-  { node }: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<number> {
-  node.requireMember();
-  const command = submissionOf({
-    sql: requireTextArgument(args, 0, "sql"),
-    kind: requireTextArgument(args, 1, "kind"),
-    database: requireTextArgument(args, 2, "database"),
-    role: requireTextArgument(args, 3, "role"),
-  });
-
-  return submissionIndex(
-    await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)),
-  );
-}
 
 function indexOf(args: readonly BridgeArgument[]): number {
   return requireNumberArgument(args, 0, "operation", { min: 1 });
@@ -415,30 +366,40 @@ function unknown(index: number): SqlProblem {
   );
 }
 
-function mapping({ node }: BridgeContext): unknown {
-  node.requireJoined();
-  return node.state(SQL_QUEUE).operations.flatMap((operation) => {
-    const { index, kind, sql, database, role, outcome } = operation;
-    if (outcome?.state !== "done") return [];
-    return [{
-      raft_index: index,
-      operation_type: kind,
-      target_table: targetTableOf(sql),
-      operation_data: {
-        sql: redactSqlLiterals(sql),
-        database,
-        role,
-        epoch: outcome.epoch,
-      },
-      applied_at: isoTime(outcome.atMs),
-    }];
-  });
-}
-
 /** The operations for replicated SQL. */
 export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_execute: submit,
-  log_index_mapping: mapping,
+  pgraft_execute: async ({ node }, args, end) => {
+    node.requireMember();
+    const command = submissionOf({
+      sql: requireTextArgument(args, 0, "sql"),
+      kind: requireTextArgument(args, 1, "kind"),
+      database: requireTextArgument(args, 2, "database"),
+      role: requireTextArgument(args, 3, "role"),
+    });
+
+    return submissionIndex(
+      await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)),
+    );
+  },
+  log_index_mapping: ({ node }) => {
+    node.requireJoined();
+    return node.state(SQL_QUEUE).operations.flatMap((operation) => {
+      const { index, kind, sql, database, role, outcome } = operation;
+      if (outcome?.state !== "done") return [];
+      return [{
+        raft_index: index,
+        operation_type: kind,
+        target_table: targetTableOf(sql),
+        operation_data: {
+          sql: redactSqlLiterals(sql),
+          database,
+          role,
+          epoch: outcome.epoch,
+        },
+        applied_at: isoTime(outcome.atMs),
+      }];
+    });
+  },
   pgraft_execute_wait: async ({ node }, args) => {
     const index = indexOf(args);
     const never = new AbortController().signal;

@@ -6,8 +6,23 @@ import {
   type SqlType,
 } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/problem.ts";
-import type { BridgeContext, PendingSqlCall } from "./context.ts";
-import { BRIDGE_OPERATIONS } from "./functions.ts";
+import {
+  FAILOVER_OPERATIONS,
+  GROUP_VIEWS,
+  HEALTH_OPERATIONS,
+  STATE_OPERATIONS,
+} from "./cluster_functions.ts";
+import type {
+  BridgeContext,
+  BridgeOperation,
+  PendingSqlCall,
+} from "./context.ts";
+import {
+  EXECUTE_OPERATIONS,
+  KV_OPERATIONS,
+  LOG_OPERATIONS,
+} from "./data_functions.ts";
+import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./member_functions.ts";
 import {
   type BridgeArgument,
   type BridgeStatement,
@@ -29,11 +44,20 @@ interface SqlCaller {
   readonly end: CallDeadline;
 }
 
-/** An operation's name, and whether it changes state. */
-interface OperationInfo {
-  readonly operation: string;
-  readonly changes: boolean;
-}
+/** All operations by name. */
+export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(
+  Object.entries({
+    ...STATE_OPERATIONS,
+    ...MEMBER_OPERATIONS,
+    ...MEMBER_VIEWS,
+    ...GROUP_VIEWS,
+    ...LOG_OPERATIONS,
+    ...KV_OPERATIONS,
+    ...HEALTH_OPERATIONS,
+    ...FAILOVER_OPERATIONS,
+    ...EXECUTE_OPERATIONS,
+  }),
+);
 
 const CHANGING: ReadonlySet<string> = new Set([
   // Called from a function that has its own SQL body.
@@ -75,16 +99,19 @@ export async function executeStatement(
   if (caller.principal !== "extension") {
     throw new SqlProblem("42501", "Only the extension may use CALL");
   }
-  const { operation } = statement;
-  const known = { operation, changes: CHANGING.has(operation) };
-  const result = await run(context, known, statement.arguments, caller.end);
+  const result = await run(
+    context,
+    statement.operation,
+    statement.arguments,
+    caller.end,
+  );
   const json = Array.isArray(result) ? { rows: result } : { value: result };
   return { columns: ["answer"], rows: [[asciiJson(json)]] };
 }
 
 async function run(
   context: BridgeContext,
-  { operation, changes }: OperationInfo,
+  operation: string,
   args: readonly BridgeArgument[],
   end: CallDeadline,
 ): Promise<unknown> {
@@ -96,7 +123,7 @@ async function run(
       "Run the same version of pgraft as that of the extension, or a later one.",
     );
   }
-  if (!changes) return await perform(context, args, end);
+  if (!CHANGING.has(operation)) return await perform(context, args, end);
   const change: PendingSqlCall = { operation, arguments: args };
   context.pending.add(change);
   try {
@@ -127,8 +154,10 @@ async function executeSelect(
     if (principal === "monitor" && view.access === "admin") {
       throw new SqlProblem("42501", `Only pgraft_admin may read ${name}`);
     }
-    const known = { operation: view.operation, changes: false };
-    return toResultSet(view.columns, await run(context, known, [], end));
+    return toResultSet(
+      view.columns,
+      await run(context, view.operation, [], end),
+    );
   }
   const row = SQL_FUNCTIONS.find((one) => one.name === name && fits(one, args));
   if (!row) {
@@ -140,15 +169,6 @@ async function executeSelect(
   if (principal === "monitor" && row.access === "admin") {
     throw new SqlProblem("42501", `Only pgraft_admin may call ${name}`);
   }
-  return await executeFunction(context, row, args, end);
-}
-
-async function executeFunction(
-  context: BridgeContext,
-  row: SqlFunction,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<ResultSet> {
   const { implementation, returns } = row;
   if (implementation.kind === "refuse") {
     throw new SqlProblem("0A000", implementation.why, implementation.instead);
@@ -156,13 +176,13 @@ async function executeFunction(
   if (implementation.kind === "body") {
     throw new SqlProblem(
       "0A000",
-      `${row.name} needs a database: call it in PostgreSQL`,
+      `${name} needs a database: call it in PostgreSQL`,
     );
   }
-  const result = await run(context, implementation, args, end);
+  const result = await run(context, implementation.operation, args, end);
   return returns.kind === "rows"
     ? toResultSet(returns.columns, result)
-    : { columns: [row.name], rows: [[asText(result)]] };
+    : { columns: [name], rows: [[asText(result)]] };
 }
 
 function fits(row: SqlFunction, args: readonly BridgeArgument[]): boolean {

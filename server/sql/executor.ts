@@ -1,10 +1,11 @@
 import {
   backoffMs,
-  type Clock,
+  createWaker,
   messageOf,
+  pause,
   present,
   quoteIdentifier,
-  type Timer,
+  type Waker,
 } from "../../base/mod.ts";
 import {
   type DedicatedConnection,
@@ -13,12 +14,14 @@ import {
   OPERATION_ROLE,
 } from "../../pg/instance/mod.ts";
 import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import { ownOpenEpoch } from "../ha/state.ts";
 import { logger } from "../platform/observe/logger.ts";
 import {
   nextSqlOperation,
+  SQL_QUEUE,
   type SqlOperation,
   type SqlOutcome,
-  type SqlQueue,
 } from "./queue.ts";
 import {
   errorWithoutValues,
@@ -51,8 +54,7 @@ const DONE: SqlAttemptResult = { state: "done", sqlState: "", message: "" };
  */
 const TRANSIENT_SQLSTATE = /^(08|53|57P|25006|58|40001$|40P01$)/;
 const USED_OBJECT_COUNT = 4;
-/** How long a statement about roles may take. */
-const TIMEOUT_MS = 10_000;
+
 /** How long to wait for the session of an earlier attempt to terminate. */
 const END_TIMEOUT_MS = 2000;
 
@@ -64,162 +66,203 @@ const NAME = String
 /** Longer SQL is not parsed: a view shows a thousand operations at once. */
 const MAX_CHARACTERS = 4096;
 
-/** Options of {@linkcode startSqlExecutor}. */
-interface SqlExecutorOptions {
-  readonly instance: Instance;
-  readonly clock: Clock;
-  /** The operations as this node knows them. */
-  queue(): SqlQueue;
-  /** The epoch in which this node is the open primary; 0 while it is not. */
-  primaryEpoch(): number;
-  /** Resolves once everything committed before is applied here. */
-  confirm(): Promise<void>;
-  /** Commits an operation's outcome to the Raft log. */
-  finish(
-    index: number,
-    outcome: SqlOutcome,
-    /** The redacted statements to retain. */
-    sql: string,
-  ): Promise<void>;
-}
+/** Runs a statement on an open connection. */
+type Query = <T>(
+  text: string,
+  params?: readonly unknown[],
+  timeoutMs?: number,
+) => Promise<T[]>;
 
-/** Runs replicated SQL while this node is the primary, one operation after the other. */
-export interface SqlExecutor {
+/** Runs replicated SQL while this node is the primary, one operation after the other, until the node stops. */
+export class SqlExecutor {
+  readonly #ha: Ha;
+  readonly #instance: Instance;
+  readonly #waker: Waker;
+  readonly #open = new Set<DedicatedConnection>();
+  readonly #running: Promise<void>;
+  /** The current operation, and the errors that interrupted its attempts here while the server stayed up. */
+  #current = { index: 0, breaks: [] as unknown[] };
+
+  constructor(ha: Ha, instance: Instance) {
+    this.#ha = ha;
+    this.#instance = instance;
+    this.#waker = createWaker(ha.node.clock);
+    this.#running = this.#run();
+  }
+
   /** Called when the queue or the primary may have changed. */
-  groupChanged(): void;
-  stop(): Promise<void>;
-}
+  groupChanged(): void {
+    this.#waker.wake();
+  }
 
-interface ExecutorState {
-  readonly options: SqlExecutorOptions;
-  /** Open connections. */
-  readonly open: Set<DedicatedConnection>;
-  /** The current operation, and the errors that interrupted its attempts. */
-  current: { readonly index: number; readonly breaks: unknown[] };
-  isStopped: boolean;
-  isWorking: boolean;
-  failures: number;
-  timer: Timer | null;
-  work: Promise<void>;
-}
+  /** Call it after the node's signal. */
+  async stop(): Promise<void> {
+    this.#waker.wake();
+    await Promise.all([...this.#open].map((one) => one.end()));
+    await this.#running;
+  }
 
-/** Starts to run replicated SQL. */
-export function startSqlExecutor(options: SqlExecutorOptions): SqlExecutor {
-  const state: ExecutorState = {
-    options,
-    open: new Set(),
-    current: { index: 0, breaks: [] },
-    isStopped: false,
-    isWorking: false,
-    failures: 0,
-    timer: null,
-    work: Promise.resolve(),
-  };
-  return {
-    groupChanged: () => wake(state),
-    async stop(): Promise<void> {
-      state.isStopped = true;
-      state.timer?.cancel();
-      await Promise.all([...state.open].map((one) => one.end()));
-      await state.work;
-    },
-  };
-}
+  async #run(): Promise<void> {
+    const { clock, signal } = this.#ha.node;
+    for (let failures = 0; !signal.aborted;) {
+      try {
+        if (this.#next()) await this.#runNext();
+        else await this.#waker.sleep();
+        failures = 0;
+      } catch (error) {
+        if (signal.aborted) return;
+        LOG.info("Retrying a replicated SQL operation", {
+          reason: messageOf(error),
+        });
+        await pause(clock, backoffMs(++failures, RETRY), signal);
+      }
+    }
+  }
 
-function hasWork({ options, isStopped }: ExecutorState): boolean {
-  return !isStopped && options.primaryEpoch() !== 0 &&
-    nextSqlOperation(options.queue()) !== null;
-}
+  #next(): SqlOperation | null {
+    const { node } = this.#ha;
+    const mayRun = node.hasJoined && !node.signal.aborted &&
+      ownOpenEpoch(node) !== 0;
+    return mayRun ? nextSqlOperation(node.state(SQL_QUEUE)) : null;
+  }
 
-function wake(state: ExecutorState): void {
-  if (state.isWorking || state.timer || !hasWork(state)) return;
-  state.isWorking = true;
-  state.work = drain(state).finally(() => {
-    state.isWorking = false;
-  });
-}
-
-async function drain(state: ExecutorState): Promise<void> {
-  try {
-    while (hasWork(state)) await runNext(state);
-    state.failures = 0;
-  } catch (error) {
-    if (state.isStopped) return;
-    LOG.info("Retrying a replicated SQL operation", {
-      reason: messageOf(error),
-    });
-    const delayMs = backoffMs(++state.failures, RETRY);
-    state.timer = state.options.clock.after(delayMs, () => {
-      state.timer = null;
-      wake(state);
+  async #runNext(): Promise<void> {
+    const ha = this.#ha;
+    // The local state may be stale: another node may be the primary and have run the operation.
+    await ha.confirm();
+    const epoch = ownOpenEpoch(ha.node);
+    const operation = this.#next();
+    if (operation === null) return;
+    const { index, sql } = operation;
+    if (this.#current.index !== index) this.#current = { index, breaks: [] };
+    const verdict = await this.#runOnce(operation);
+    if (ha.node.signal.aborted) return;
+    await ha.node.internal.propose(SQL_QUEUE, {
+      type: "finish",
+      index,
+      outcome: { ...verdict, epoch, atMs: Date.now() },
+      sql: redactSqlLiterals(sql),
     });
   }
-}
 
-async function runNext(state: ExecutorState): Promise<void> {
-  const { options, open } = state;
-  // The local state may be stale: another node may be the primary and have run the operation.
-  await options.confirm();
-  const epoch = options.primaryEpoch();
-  const operation = nextSqlOperation(options.queue());
-  if (epoch === 0 || operation === null || state.isStopped) return;
-  if (state.current.index !== operation.index) {
-    state.current = { index: operation.index, breaks: [] };
+  /**
+   * Runs an operation on the primary exactly once: its index is recorded in the same transaction.
+   *
+   * @throws {Error} If the outcome is unknown. The caller must retry.
+   */
+  async #runOnce(operation: SqlOperation): Promise<SqlAttemptResult> {
+    try {
+      const verdict = await this.#connect(
+        operation,
+        { isForUsers: false },
+        (own) => this.#attempt(own, operation),
+      );
+      // An earlier attempt may have committed without any standby's confirmation.
+      if (verdict.state === "done") {
+        await this.#instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
+      }
+      return verdict;
+    } catch (error) {
+      const sqlState = sqlStateOf(error);
+      if (sqlState === "" || TRANSIENT_SQLSTATE.test(sqlState)) throw error;
+      return failureBy(error, operation);
+    }
   }
-  const verdict = await runOperation({
-    instance: options.instance,
-    operation,
-    breaks: state.current.breaks,
-    open,
-  });
-  if (state.isStopped) return;
-  const outcome = { ...verdict, epoch, atMs: Date.now() };
-  await options.finish(
-    operation.index,
-    outcome,
-    redactSqlLiterals(operation.sql),
-  );
-  state.failures = 0;
+
+  async #attempt(
+    own: Query,
+    operation: SqlOperation,
+  ): Promise<SqlAttemptResult> {
+    const { index, database, role } = operation;
+    const { breaks } = this.#current;
+    const [{ there = 0, trusted = 0 } = {}] = await own<
+      { there?: number; trusted?: number }
+    >(USED_OBJECTS);
+    if (there > trusted) {
+      return failed(
+        "3F000",
+        `What the database "${database}" has in the schema pgraft belongs to no superuser, so nothing runs there: drop or rename it, and create the extension pgraft`,
+      );
+    }
+    if (there !== USED_OBJECT_COUNT) {
+      return failed(
+        "3F000",
+        `The extension pgraft is not in the database "${database}": create it there`,
+      );
+    }
+    await removeOperationRole(own);
+    const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(
+      READINESS,
+      [index, role],
+    );
+    const { isSuper, applied } = present(row, "PostgreSQL's answer");
+    if (applied) return DONE;
+    // Only now is it certain that no earlier attempt has committed or still can.
+    if (breaks.length >= MAX_INTERRUPTIONS) {
+      return failureBy(breaks.at(-1), operation);
+    }
+    if (isSuper === null) return failed("42704", `There is no role "${role}"`);
+    try {
+      await makeOperationRole(own, operation, isSuper);
+      // The token is needed to mark the operation as applied. The user's statements never see it.
+      const [secret] = await own<{ token: string }>(
+        "select pgraft._operation_token($1::pg_catalog.int8) as token",
+        [index],
+      );
+      const { token } = present(secret, "token");
+      return await this.#connect(operation, {
+        user: OPERATION_ROLE,
+        isForUsers: true,
+      }, (session) => runStatements(session, operation, token));
+    } catch (error) {
+      // If the server is gone, this query throws too, and the attempt is not counted.
+      await own("select");
+      breaks.push(error);
+      throw error;
+    } finally {
+      await removeOperationRole(own).catch((error) => {
+        // The next attempt removes the role first.
+        LOG.debug("Could not drop the login role of an SQL operation", {
+          reason: messageOf(error),
+        });
+      });
+    }
+  }
+
+  async #connect<T>(
+    { database }: SqlOperation,
+    who: { readonly user?: string; readonly isForUsers: boolean },
+    use: (query: Query) => Promise<T>,
+  ): Promise<T> {
+    const connection = await this.#instance.open({
+      timeoutMs: OWN_TIMEOUT_MS,
+      database,
+      ...who,
+      settings: {
+        // Preparatory commits need not be durable: a retry repeats them.
+        synchronous_commit: who.isForUsers ? "on" : "off",
+        statement_timeout: String(STATEMENT_TIMEOUT_MS),
+        lock_timeout: String(LOCK_TIMEOUT_MS),
+        idle_in_transaction_session_timeout: String(OWN_TIMEOUT_MS),
+      },
+    });
+    this.#open.add(connection);
+    try {
+      return await use((text, params = [], timeoutMs = OWN_TIMEOUT_MS) =>
+        connection.run(text, params, timeoutMs)
+      );
+    } finally {
+      this.#open.delete(connection);
+      await connection.end();
+    }
+  }
 }
 
 /** The result of an operation, before it is committed to the Raft log. */
 type SqlAttemptResult = Omit<SqlOutcome, "epoch" | "atMs">;
 
-/** One attempt to run an operation. The executor can close its connections. */
-interface SqlAttempt {
-  readonly instance: Instance;
-  readonly operation: SqlOperation;
-  /** The errors that interrupted earlier attempts on this node while the server stayed up. */
-  readonly breaks: unknown[];
-  /** Open connections. */
-  readonly open: Set<DedicatedConnection>;
-}
-
 function failed(sqlState: string, message: string): SqlAttemptResult {
   return { state: "failed", sqlState, message };
-}
-
-/**
- * Runs an operation on the primary exactly once: its index is recorded in the same transaction.
- *
- * @param run The operation and the instance.
- * @returns The result. On success the standbys have confirmed it like any commit.
- * @throws {Error} If the outcome is unknown. The caller must retry.
- */
-async function runOperation(run: SqlAttempt): Promise<SqlAttemptResult> {
-  const { instance, operation } = run;
-  try {
-    const verdict = await attemptOperation(run);
-    // An earlier attempt may have committed without any standby's confirmation.
-    if (verdict.state === "done") {
-      await instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
-    }
-    return verdict;
-  } catch (error) {
-    const sqlState = sqlStateOf(error);
-    if (sqlState === "" || TRANSIENT_SQLSTATE.test(sqlState)) throw error;
-    return failureBy(error, operation);
-  }
 }
 
 function sqlStateOf(error: unknown): string {
@@ -238,77 +281,6 @@ function failureBy(error: unknown, { index }: SqlOperation): SqlAttemptResult {
   );
 }
 
-async function withConnection<T>(
-  { instance, open, operation }: SqlAttempt,
-  who: { readonly user?: string; readonly isForUsers: boolean },
-  use: (connection: DedicatedConnection) => Promise<T>,
-): Promise<T> {
-  const connection = await instance.open({
-    timeoutMs: OWN_TIMEOUT_MS,
-    database: operation.database,
-    ...who,
-    settings: {
-      // Preparatory commits need not be durable: a retry repeats them.
-      synchronous_commit: who.isForUsers ? "on" : "off",
-      statement_timeout: String(STATEMENT_TIMEOUT_MS),
-      lock_timeout: String(LOCK_TIMEOUT_MS),
-      idle_in_transaction_session_timeout: String(OWN_TIMEOUT_MS),
-    },
-  });
-  open.add(connection);
-  try {
-    return await use(connection);
-  } finally {
-    open.delete(connection);
-    await connection.end();
-  }
-}
-
-async function attemptOperation(run: SqlAttempt): Promise<SqlAttemptResult> {
-  const { operation } = run;
-  const { database, role } = operation;
-  return await withConnection(run, { isForUsers: false }, async (own) => {
-    const schema = await inspectSchema(own);
-    if (schema !== "ready") {
-      const text = schema === "missing"
-        ? `The extension pgraft is not in the database "${database}": create it there`
-        : `What the database "${database}" has in the schema pgraft belongs to no superuser, so nothing runs there: drop or rename it, and create the extension pgraft`;
-      return failed("3F000", text);
-    }
-    await removeOperationRole(own);
-    const ready = await prepare(own, operation);
-    if (ready.applied) return DONE;
-    // Only now is it certain that no earlier attempt has committed or still can.
-    if (run.breaks.length >= MAX_INTERRUPTIONS) {
-      return failureBy(run.breaks.at(-1), operation);
-    }
-    if (ready.isSuper === null) {
-      return failed("42704", `There is no role "${role}"`);
-    }
-    try {
-      await makeOperationRole(own, operation, ready.isSuper);
-      const token = await fetchOperationToken(own, operation);
-      return await withConnection(
-        run,
-        { user: OPERATION_ROLE, isForUsers: true },
-        (session) => runStatements(session, operation, token),
-      );
-    } catch (error) {
-      // If the server is gone, this query throws too, and the attempt is not counted.
-      await own.run("select", [], OWN_TIMEOUT_MS);
-      run.breaks.push(error);
-      throw error;
-    } finally {
-      await removeOperationRole(own).catch((error) => {
-        // The next attempt removes the role first.
-        LOG.debug("Could not drop the login role of an SQL operation", {
-          reason: messageOf(error),
-        });
-      });
-    }
-  });
-}
-
 /** Checks the owners of the extension objects that the agent uses. The database's owner could have forged them. */
 const USED_OBJECTS = `
 select pg_catalog.count(*)::pg_catalog.int4 as there,
@@ -324,50 +296,10 @@ from (
       or oid = pg_catalog.to_regprocedure('pgraft._mark_applied(bigint, bigint, integer, text)')
 ) as o join pg_catalog.pg_roles as r on r.oid = o.owner`;
 
-async function inspectSchema(
-  own: DedicatedConnection,
-): Promise<"ready" | "missing" | "foreign"> {
-  const [row] = await own.run<{ there: number; trusted: number }>(
-    USED_OBJECTS,
-    [],
-    OWN_TIMEOUT_MS,
-  );
-  const { there = 0, trusted = 0 } = row ?? {};
-  if (there > trusted) return "foreign";
-  return there === USED_OBJECT_COUNT ? "ready" : "missing";
-}
-
-interface Ready {
-  readonly isSuper: boolean | null;
-  readonly applied: boolean;
-}
-
-async function prepare(
-  own: DedicatedConnection,
-  { index, role }: SqlOperation,
-): Promise<Ready> {
-  const [ready] = await own.run<Ready>(
-    `select (select rolsuper from pg_catalog.pg_roles where rolname = $2) as "isSuper",
-       exists (select from pgraft.applied_entries where raft_index = $1::pg_catalog.int8
-         and system_id = (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system())) as applied`,
-    [index, role],
-    OWN_TIMEOUT_MS,
-  );
-  return present(ready, "PostgreSQL's answer");
-}
-
-/** Gets the token that is needed to mark the operation as applied. The user's statements never see it. */
-async function fetchOperationToken(
-  own: DedicatedConnection,
-  { index }: SqlOperation,
-): Promise<string> {
-  const [row] = await own.run<{ token: string }>(
-    "select pgraft._operation_token($1::pg_catalog.int8) as token",
-    [index],
-    OWN_TIMEOUT_MS,
-  );
-  return present(row, "token").token;
-}
+const READINESS = `
+  select (select rolsuper from pg_catalog.pg_roles where rolname = $2) as "isSuper",
+    exists (select from pgraft.applied_entries where raft_index = $1::pg_catalog.int8
+      and system_id = (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system())) as applied`;
 
 /**
  * The statements are passed as a setting, so that pg_stat_activity does not show them. Inside EXECUTE they cannot end
@@ -379,19 +311,17 @@ const RUN_STATEMENTS = `do $$begin
 end$$`;
 
 async function runStatements(
-  session: DedicatedConnection,
+  own: Query,
   { index, term, kind, role, sql }: SqlOperation,
   token: string,
 ): Promise<SqlAttemptResult> {
-  const own = (text: string, params: readonly unknown[] = []) =>
-    session.run(text, params, OWN_TIMEOUT_MS);
   const name = quoteIdentifier(role);
   await own(`begin; ${OWN_PATH}`);
   await own("select pg_catalog.set_config('pgraft.operation', $1, true)", [
     sql,
   ]);
   await own(`set local search_path to default; set local role ${name}`);
-  await session.run(RUN_STATEMENTS, [], STATEMENT_TIMEOUT_MS + GRACE_MS);
+  await own(RUN_STATEMENTS, [], STATEMENT_TIMEOUT_MS + GRACE_MS);
   // The login role will be dropped, so reassign objects created after RESET ROLE to the operation's role.
   await own(
     `set local role none; ${OWN_PATH}; set local synchronous_commit = on;
@@ -401,7 +331,7 @@ async function runStatements(
     "select pgraft._mark_applied($1::pg_catalog.int8, $2::pg_catalog.int8, $3::pg_catalog.int4, $4::pg_catalog.text)",
     [index, term, RAFT_OPERATION_KINDS.indexOf(kind), token],
   );
-  await session.run("commit", [], STATEMENT_TIMEOUT_MS + GRACE_MS);
+  await own("commit", [], STATEMENT_TIMEOUT_MS + GRACE_MS);
   return DONE;
 }
 
@@ -445,15 +375,13 @@ begin
 end $$`;
 
 /** A session that outlived its agent, or its deadline, could still commit. */
-async function endFormerRuns(own: DedicatedConnection): Promise<void> {
-  const ended = await own.run(
+async function endFormerRuns(own: Query): Promise<void> {
+  const ended = await own(
     `select pg_catalog.pg_terminate_backend(pid, ${END_TIMEOUT_MS}) from (${FORMER_RUNS} offset 0) as former`,
-    [],
-    TIMEOUT_MS,
   );
   if (ended.length === 0) return;
   // pg_terminate_backend returns false both for a surviving session and for one that had just ended.
-  const left = await own.run(FORMER_RUNS, [], TIMEOUT_MS);
+  const left = await own(FORMER_RUNS);
   if (left.length === 0) return;
   throw new Error("The session of an earlier attempt has not terminated yet");
 }
@@ -466,11 +394,11 @@ async function endFormerRuns(own: DedicatedConnection): Promise<void> {
  * @throws {Error} If a session has not terminated.
  */
 async function removeOperationRole(
-  own: DedicatedConnection,
+  own: Query,
 ): Promise<void> {
   await endFormerRuns(own);
   try {
-    await own.run(`drop role if exists ${OPERATION_ROLE}`, [], TIMEOUT_MS);
+    await own(`drop role if exists ${OPERATION_ROLE}`);
   } catch (error) {
     const hasObjects = error instanceof InstanceError &&
       error.sqlState === "2BP01";
@@ -479,14 +407,12 @@ async function removeOperationRole(
   }
 }
 
-async function retireRole(own: DedicatedConnection): Promise<void> {
+async function retireRole(own: Query): Promise<void> {
   const name = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
-  await own.run(
+  await own(
     `${REVOKE_ALL};
      alter role ${OPERATION_ROLE} nologin nosuperuser;
      alter role ${OPERATION_ROLE} rename to ${name}`,
-    [],
-    TIMEOUT_MS,
   );
   LOG.warning(
     "Statements of an operation left objects that belong to no user: look at them with DROP OWNED BY or REASSIGN OWNED BY",
@@ -503,20 +429,18 @@ async function retireRole(own: DedicatedConnection): Promise<void> {
  * @param isSuper Whether the operation's role is a superuser.
  */
 async function makeOperationRole(
-  own: DedicatedConnection,
+  own: Query,
   { role }: SqlOperation,
   isSuper: boolean,
 ): Promise<void> {
   const lent = isSuper
     ? MARKER_ROLE
     : `${MARKER_ROLE}, ${quoteIdentifier(role)}`;
-  await own.run(
+  await own(
     `create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
      grant ${lent} to ${OPERATION_ROLE}`,
-    [],
-    TIMEOUT_MS,
   );
-  await own.run(COPY_SETTINGS, [role, QUIET_SETTINGS.join(",")], TIMEOUT_MS);
+  await own(COPY_SETTINGS, [role, QUIET_SETTINGS.join(",")]);
 }
 
 /** Copies a role's settings. Per-database settings take precedence over those for all databases. */

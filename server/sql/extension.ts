@@ -1,10 +1,9 @@
 import { join } from "node:path";
 import {
   backoffMs,
-  type Clock,
   messageOf,
   readTextFileIfExists,
-  type Timer,
+  TaskQueue,
 } from "../../base/mod.ts";
 import {
   type DedicatedConnection,
@@ -16,7 +15,9 @@ import {
   extensionFiles,
   plainSql,
 } from "../../pg/sql/mod.ts";
+import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 
 /** How long a statement about the extension may take. */
@@ -35,15 +36,9 @@ const LOG = logger("extension");
 
 /** The result of installing the extension's files. */
 type ExtensionFilesResult =
-  /** This version's files are in place. */
+  /** The files of this version, or of a newer one, are in place. */
   | {
-    readonly kind: "installed";
-    readonly directory: string;
-    readonly version: string;
-  }
-  /** The files of a newer version are in place. */
-  | {
-    readonly kind: "newer";
+    readonly kind: "installed" | "newer";
     readonly directory: string;
     readonly version: string;
   }
@@ -75,17 +70,6 @@ export function compareVersions(a: string, b: string): number {
     if (difference !== 0) return difference;
   }
   return 0;
-}
-
-/**
- * Installs the extension's files below `SHAREDIR`, if this process may write there.
- *
- * @param shareDir PostgreSQL's `SHAREDIR`.
- */
-export async function installExtensionFiles(
-  shareDir: string,
-): Promise<ExtensionFilesResult> {
-  return await writeExtensionFiles(join(shareDir, "extension"));
 }
 
 /**
@@ -137,12 +121,6 @@ interface ExtensionCreateResult {
   readonly version: string | null;
 }
 
-/** The result of installing both the files and the functions. */
-interface ExtensionInstallResult extends ExtensionCreateResult {
-  readonly files: ExtensionFilesResult;
-  readonly database: string;
-}
-
 interface InstalledState {
   readonly inRecovery: boolean;
   readonly extension: string | null;
@@ -167,20 +145,26 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
      and r.rolsuper and o.rolsuper) as plain`;
 
 /**
- * Installs the extension's files on this node and, where its server is the primary, makes the
- * functions in a database.
+ * Installs the extension's files on this node and, where its server is the primary, makes the functions in a database.
  *
- * @param instance This node's PostgreSQL.
- * @param database The database's name.
  * @throws {Problem} If PostgreSQL rejects the installation.
  */
 export async function installExtension(
   instance: Instance,
   database: string,
-): Promise<ExtensionInstallResult> {
+): Promise<ExtensionCreateResult & { readonly files: ExtensionFilesResult }> {
   const files = await installFilesForInstance(instance);
   try {
-    return { files, database, ...await create(instance, database) };
+    const connection = await instance.open({
+      timeoutMs: STATEMENT_TIMEOUT_MS,
+      database,
+      // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
+      settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
+    });
+    return {
+      files,
+      ...await createIfMissing(connection).finally(() => connection.end()),
+    };
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;
     throw new Problem("conflict", error.message, { cause: error });
@@ -195,33 +179,16 @@ async function installFilesForInstance(
     "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
   );
   const shareDir = rows[0]?.setting ?? "";
-  if (shareDir.startsWith("/")) return await installExtensionFiles(shareDir);
+  if (shareDir.startsWith("/")) {
+    return await writeExtensionFiles(join(shareDir, "extension"));
+  }
   const why = "The server does not say where it looks for extensions";
   return { kind: "not_writable", directory: shareDir, why, version: null };
-}
-
-async function create(
-  instance: Instance,
-  database: string,
-): Promise<ExtensionCreateResult> {
-  const connection = await instance.open({
-    timeoutMs: STATEMENT_TIMEOUT_MS,
-    database,
-    // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
-    settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
-  });
-  try {
-    return await createIfMissing(connection);
-  } finally {
-    await connection.end();
-  }
 }
 
 async function createIfMissing(
   connection: DedicatedConnection,
 ): Promise<ExtensionCreateResult> {
-  const run = (sql: string): Promise<unknown[]> =>
-    connection.run(sql, [], STATEMENT_TIMEOUT_MS);
   const [installed] = await connection.run<InstalledState>(
     INSTALLED_STATE_QUERY,
     [],
@@ -240,8 +207,10 @@ async function createIfMissing(
   const version = EXTENSION_VERSION;
   const isOffered = installed.offered !== null &&
     compareVersions(installed.offered, version) >= 0;
-  await run(
+  await connection.run(
     isOffered ? `CREATE EXTENSION pgraft VERSION '${version}'` : plainSql(),
+    [],
+    STATEMENT_TIMEOUT_MS,
   );
   return {
     action: "created",
@@ -263,50 +232,43 @@ function acceptInstalled(
   );
 }
 
-/** Options of {@linkcode startExtensionInstaller}. */
-interface ExtensionInstallerOptions {
-  readonly instance: Instance;
-  readonly clock: Clock;
-  /** The epoch in which this node is the open primary; 0 while it is not. */
-  primaryEpoch(): number;
-}
+/** Keeps the extension's files in place, and creates the extension in the control database on each new primary. */
+export class ExtensionInstaller {
+  readonly #node: LocalNode;
+  readonly #instance: Instance;
+  readonly #tasks: TaskQueue;
+  #doneEpoch = 0;
+  #failures = 0;
+  #hasFiles = false;
 
-/** Keeps the extension installed and up to date in the control database. */
-export interface ExtensionInstaller {
-  /** Called when the primary may have changed. */
-  groupChanged(): void;
-  /** Called when the server responds, so that the extension's files can be installed. */
-  serverSeen(): void;
-  stop(): Promise<void>;
-}
-
-/** Starts the installer, which creates the extension in the control database on each new primary. */
-export function startExtensionInstaller(
-  options: ExtensionInstallerOptions,
-): ExtensionInstaller {
-  const { instance, clock, primaryEpoch } = options;
-  let doneEpoch = 0;
-  let failures = 0;
-  let hasFiles = false;
-  let timer: Timer | null = null;
-  let isStopped = false;
-  let work: Promise<void> = Promise.resolve();
-
-  function plan(delayMs: number): void {
-    if (timer || isStopped) return;
-    timer = clock.after(delayMs, () => {
-      timer = null;
-      work = work.then(attempt);
-    });
+  constructor(node: LocalNode, instance: Instance) {
+    this.#node = node;
+    this.#instance = instance;
+    this.#tasks = new TaskQueue(node.clock);
   }
 
-  async function attempt(): Promise<void> {
-    const epoch = primaryEpoch();
-    if (isStopped || epoch === doneEpoch) return;
+  /** Called when the primary may have changed. */
+  groupChanged(): void {
+    if (ownOpenEpoch(this.#node) > this.#doneEpoch) {
+      this.#tasks.after(DELAY_MS, this.#create);
+    }
+  }
+
+  /** Called when the server responds, so that the extension's files can be installed. */
+  serverSeen(): void {
+    if (!this.#hasFiles) this.#tasks.after(0, this.#installFiles);
+  }
+
+  stop(): Promise<void> {
+    return this.#tasks.stop();
+  }
+
+  readonly #create = async (): Promise<void> => {
+    const epoch = ownOpenEpoch(this.#node);
+    if (epoch <= this.#doneEpoch) return;
     try {
-      if (epoch === 0) return;
       const { action, form, version, files } = await installExtension(
-        instance,
+        this.#instance,
         CONTROL_DATABASE,
       );
       if (action === "standby") {
@@ -317,61 +279,39 @@ export function startExtensionInstaller(
           version,
           form,
           database: CONTROL_DATABASE,
-          ...files.kind === "not_writable" ? { why: files.why } : {},
+          ...files.kind === "not_writable" && { why: files.why },
         });
       }
-      doneEpoch = epoch;
-      failures = 0;
+      this.#doneEpoch = epoch;
+      this.#failures = 0;
     } catch (error) {
-      const reason = messageOf(error);
-      LOG.warning("Could not install the extension; retrying", { reason });
-      plan(backoffMs(++failures, RETRY));
-    }
-  }
-
-  return {
-    groupChanged: () => {
-      const epoch = primaryEpoch();
-      if (epoch !== 0 && epoch !== doneEpoch) plan(DELAY_MS);
-    },
-    serverSeen: () => {
-      if (hasFiles || isStopped) return;
-      hasFiles = true;
-      work = work.then(async () => {
-        hasFiles = await tryInstallFiles(instance);
+      LOG.warning("Could not install the extension; retrying", {
+        reason: messageOf(error),
       });
-    },
-    async stop(): Promise<void> {
-      isStopped = true;
-      timer?.cancel();
-      await work;
-    },
+      this.#tasks.after(backoffMs(++this.#failures, RETRY), this.#create);
+    }
   };
-}
 
-/** Installs the files. Returns false if a retry is needed. */
-async function tryInstallFiles(instance: Instance): Promise<boolean> {
-  try {
-    const { kind, directory, version } = await installFilesForInstance(
-      instance,
-    );
-    if (kind === "not_writable") {
+  readonly #installFiles = async (): Promise<void> => {
+    if (this.#hasFiles) return;
+    try {
+      const { kind, directory, version } = await installFilesForInstance(
+        this.#instance,
+      );
+      this.#hasFiles = true;
+      if (kind !== "not_writable") return;
       const way = `as root, run pgraft ctl extension files ${directory}`;
       if (version === null) {
         LOG.info(
           `The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`,
         );
-      } else {
-        LOG.warning(
+      } else {LOG.warning(
           `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
-        );
-      }
+        );}
+    } catch (error) {
+      LOG.debug("Could not install the extension's files yet", {
+        reason: messageOf(error),
+      });
     }
-    return true;
-  } catch (error) {
-    LOG.debug("Could not install the extension's files yet", {
-      reason: messageOf(error),
-    });
-    return false;
-  }
+  };
 }

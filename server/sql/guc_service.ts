@@ -1,20 +1,20 @@
-import { type Clock, messageOf, type Timer } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  type HostPort,
+  messageOf,
+  TaskQueue,
+} from "../../base/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import { ownOpenEpoch } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { LOG_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
-  type RaftTimingChange,
-  type RaftTimingResult,
-  type RaftTimingSettings,
-  validateRaftTiming,
-} from "../platform/state/parts.ts";
-import {
-  formatGucValue,
-  GUC_DEFINITIONS,
-  type GucDefinition,
-  type GucSource,
-  LIVE_DEFAULTS,
-  type LiveSettings,
-} from "./guc_table.ts";
+  BOOLEAN_TYPE,
+  integerType,
+  type SettingType,
+} from "../platform/config/value_types.ts";
+import { logger, type LogLevel } from "../platform/observe/logger.ts";
+import { RAFT_TIMING, validateRaftTiming } from "../platform/state/parts.ts";
 
 /** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
@@ -24,7 +24,10 @@ const BUSY_DELAY_MS = 1000;
 const WRITE_DELAY_MS = 500;
 const PREFIX = "pgraft.";
 
-/** The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default. */
+/**
+ * The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default, which may be
+ * outdated and must not be taken for a request.
+ */
 export const USERS_GUC_QUERY = `
   select name, setting from (
     select distinct on (1) pg_catalog.lower(name) as name, setting, sourcefile
@@ -35,8 +38,303 @@ export const USERS_GUC_QUERY = `
 
 const LOG = logger("settings");
 
-/** A setting as `pgraft.settings` shows it. */
-export interface SettingView {
+const MAX_PERIOD_MS = 60_000;
+const NO_WORKER = "pgraft is no library in PostgreSQL and has no worker there";
+
+/** The inputs from which the `pgraft.*` values are computed. */
+interface GucSource {
+  readonly config: NodeConfig;
+  readonly live: LiveSettings;
+  /** How many members there are. */
+  readonly members: number;
+  /** The members, as `id:host:port`, with commas. */
+  readonly peers: string;
+  /** Whether PostgreSQL is the primary here. */
+  readonly isPrimary: boolean;
+}
+
+/** One `pgraft.*` setting, without the prefix. */
+type Guc =
+  & {
+    readonly name: string;
+    readonly description: string;
+    readonly value: (source: GucSource) => string | number | boolean;
+  }
+  & (
+    /** It changes at a reload: on this node, or on all nodes by an entry of the Raft log. */
+    | {
+      readonly kind: "live" | "cluster";
+      readonly key: keyof LiveSettings;
+      readonly type: SettingType<unknown>;
+    }
+    /** A change is refused: it is set in pgraft.conf, only shows the current state, or is ignored. */
+    | { readonly kind: "restart" | "shown" | "inert"; readonly why: string }
+  );
+
+function reloadable<K extends keyof LiveSettings>(
+  name: string,
+  key: K,
+  type: SettingType<LiveSettings[K]>,
+  description: string,
+  kind: "live" | "cluster" = "live",
+): Guc {
+  return { name, kind, key, type, description, value: ({ live }) => live[key] };
+}
+
+function fromFile(
+  name: string,
+  where: string,
+  value: (config: NodeConfig) => string | number,
+  description: string,
+): Guc {
+  const why =
+    `it needs a restart: set ${where} of pgraft.conf, and restart pgraft serve`;
+  return {
+    name,
+    kind: "restart",
+    why,
+    description,
+    value: ({ config }) => value(config),
+  };
+}
+
+function shown(
+  name: string,
+  why: string,
+  value: Guc["value"],
+  description: string,
+): Guc {
+  return { name, kind: "shown", why, description, value };
+}
+
+function ignored(
+  name: string,
+  value: string | number | boolean,
+  why: string,
+): Guc {
+  return {
+    name,
+    kind: "inert",
+    why,
+    description: "A legacy setting without effect",
+    value: () => value,
+  };
+}
+
+function withAliases(guc: Guc, ...names: string[]): Guc[] {
+  return [
+    guc,
+    ...names.map((name) => ({ ...guc, name, description: "The same" })),
+  ];
+}
+
+function urlOf(
+  { tlsCert }: { readonly tlsCert: string | null },
+  address: HostPort,
+): string {
+  return `${tlsCert === null ? "http" : "https"}://${formatHostPort(address)}`;
+}
+
+const MEMBERS_WHY =
+  "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl nodes";
+
+/** Settings of a node that can change while it runs. */
+interface LiveSettings {
+  heartbeatIntervalMs: number;
+  electionTimeoutMs: number;
+  snapshotDistance: number;
+  /** How many entries one append carries. */
+  batchSize: number;
+  logLevel: LogLevel;
+  healthPeriodMs: number;
+  healthVerbose: boolean;
+  metricsEnabled: boolean;
+  traceEnabled: boolean;
+  forwardWrites: boolean;
+}
+
+/** Every setting, in the order of `pgraft.settings`. */
+const GUCS: readonly Guc[] = [
+  reloadable(
+    "heartbeat_interval",
+    "heartbeatIntervalMs",
+    RAFT_SETTINGS.heartbeatIntervalMs.type,
+    "The interval between the leader's heartbeats",
+    "cluster",
+  ),
+  reloadable(
+    "election_timeout",
+    "electionTimeoutMs",
+    RAFT_SETTINGS.electionTimeoutMs.type,
+    "How long a leader may be silent before another is elected, at least 3 heartbeats",
+    "cluster",
+  ),
+  reloadable(
+    "snapshot_count",
+    "snapshotDistance",
+    RAFT_SETTINGS.snapshotDistance.type,
+    "The fewest entries between two snapshots of the replicated state",
+  ),
+  reloadable(
+    "batch_size",
+    "batchSize",
+    integerType({ min: 1, max: 10_000 }),
+    "The most entries that a leader sends in one message",
+  ),
+  reloadable(
+    "log_level",
+    "logLevel",
+    LOG_SETTINGS.level.type,
+    "The least severe events that the agent logs",
+  ),
+  reloadable(
+    "health_period_ms",
+    "healthPeriodMs",
+    integerType({ min: 1000, max: MAX_PERIOD_MS }),
+    "How often the agent checks the cluster's health",
+  ),
+  reloadable(
+    "health_verbose",
+    "healthVerbose",
+    BOOLEAN_TYPE,
+    "Whether every health check is logged, not only changes",
+  ),
+  reloadable(
+    "metrics_enabled",
+    "metricsEnabled",
+    BOOLEAN_TYPE,
+    "Whether /metrics answers",
+  ),
+  reloadable(
+    "trace_enabled",
+    "traceEnabled",
+    BOOLEAN_TYPE,
+    "Whether each SQL call is logged with how long it took",
+  ),
+  reloadable(
+    "forward_writes",
+    "forwardWrites",
+    BOOLEAN_TYPE,
+    "Whether a follower forwards writes to the leader instead of returning an error",
+  ),
+
+  fromFile(
+    "node_id",
+    "id in [node]",
+    ({ node }) => node.id,
+    "The number of this node",
+  ),
+  ...withAliases(
+    fromFile(
+      "node_name",
+      "name in [node]",
+      ({ node }) => node.name,
+      "The name of this node",
+    ),
+    "name",
+  ),
+  fromFile(
+    "data_dir",
+    "data_dir in [node]",
+    ({ node }) => node.dataDir,
+    "Where the agent keeps the Raft log and all else",
+  ),
+  ...withAliases(
+    fromFile(
+      "address",
+      "advertise in [raft]",
+      ({ raft }) => raft.advertise.host,
+      "The host by which peers reach this node",
+    ),
+    "node_ip",
+  ),
+  fromFile(
+    "port",
+    "advertise in [raft]",
+    ({ raft }) => raft.advertise.port,
+    "The port by which peers reach this node",
+  ),
+  ...withAliases(
+    fromFile(
+      "cluster_name",
+      "name in [cluster]",
+      ({ cluster }) => cluster.name,
+      "The name of the cluster",
+    ),
+    "initial_cluster_token",
+  ),
+  fromFile(
+    "listen_peer_urls",
+    "listen in [raft]",
+    ({ raft }) => urlOf(raft, raft.listen),
+    "Where this node listens for its peers",
+  ),
+  fromFile(
+    "initial_advertise_peer_urls",
+    "advertise in [raft]",
+    ({ raft }) => urlOf(raft, raft.advertise),
+    "Where peers reach this node",
+  ),
+  fromFile(
+    "listen_client_urls",
+    "listen in [api]",
+    ({ api }) => urlOf(api, api.listen),
+    "Where this node answers HTTP",
+  ),
+  fromFile(
+    "advertise_client_urls",
+    "advertise in [api]",
+    ({ api }) => urlOf(api, api.advertise),
+    "Where others reach this node's HTTP",
+  ),
+
+  shown(
+    "cluster_size",
+    MEMBERS_WHY,
+    ({ members }) => members,
+    "How many members there are",
+  ),
+  ...withAliases(
+    shown("peers", MEMBERS_WHY, ({ peers }) => peers, "The members"),
+    "cluster_addresses",
+    "initial_cluster",
+  ),
+  shown(
+    "is_primary",
+    "the group decides who is the primary: use pgraft_switchover",
+    ({ isPrimary }) => isPrimary,
+    "Whether this node is PostgreSQL's primary, soon after a change",
+  ),
+  shown(
+    "enabled",
+    "to switch pgraft off, use pgraft ctl pause or stop its service",
+    () => true,
+    "Always on",
+  ),
+
+  ignored("worker_enabled", true, NO_WORKER),
+  ignored("worker_interval", 1000, NO_WORKER),
+  ignored("go_library_path", "", NO_WORKER),
+  ignored(
+    "enable_auto_cluster_formation",
+    true,
+    "the nodes of [cluster] members always found it together",
+  ),
+  ignored(
+    "initial_cluster_state",
+    "new",
+    "set members in [cluster] to bootstrap a cluster, or join to join one",
+  ),
+  ignored("max_log_entries", 10_000, "the log is cut by snapshot_count"),
+  ignored(
+    "max_batch_delay",
+    1,
+    "entries gather for 1 ms at most while an append is unanswered",
+  ),
+];
+
+/** A row of `pgraft.settings`. */
+interface SettingRow {
   readonly name: string;
   /** The value in force. */
   readonly setting: string;
@@ -46,7 +344,7 @@ export interface SettingView {
   /** When a change takes effect: `live`; `restart`, for a change in pgraft's own file; `none` if the value is fixed. */
   readonly change: "live" | "restart" | "none";
   /** The value in PostgreSQL's configuration files; null if unset. */
-  readonly fileSetting: string | null;
+  readonly file_setting: string | null;
   /** `applied`, `refused`, or `inert` for a legacy name that is ignored. */
   readonly state: "applied" | "refused" | "inert";
   /** Why it is refused or inert; null where it isn't. */
@@ -54,369 +352,278 @@ export interface SettingView {
   readonly description: string;
 }
 
-/** The dependencies of the `pgraft.*` settings service. */
-interface GucServicePorts {
-  readonly config: NodeConfig;
-  readonly clock: Clock;
-  /** The cluster facts that the read-only settings show. */
-  group(): Omit<GucSource, "config" | "live">;
-  /** The Raft timing shared by all nodes. */
-  cluster(): RaftTimingSettings;
-  /** Proposes a new Raft timing for all nodes. */
-  propose(change: RaftTimingChange): Promise<RaftTimingResult>;
-  /** Why the timing cannot change now; null if it can. */
-  timesFixed(): string | null;
-  /** Puts new settings into effect. */
-  apply(live: LiveSettings): void;
-  /**
-   * Reads the `pgraft.*` values that users set in PostgreSQL's configuration files. It leaves out pgraft's own
-   * defaults, which may be outdated and must not be taken for change requests.
-   */
-  readFiles(): Promise<ReadonlyMap<string, string>>;
-  /** Writes the defaults that PostgreSQL shows. Returns whether they changed. */
-  writeFiles(settings: ReadonlyMap<string, string>): Promise<boolean>;
-  /** Whether a failover is under way, in which PostgreSQL is left alone. */
-  isBusy(): boolean;
+/** Parses a value into `live`. Returns why it is refused, or null. */
+function take(
+  { key, type }: Extract<Guc, { key: string }>,
+  text: string,
+  live: LiveSettings,
+): string | null {
+  const parsed = type.parse(text.trim());
+  if (!parsed.ok) return `allowed: ${type.allowed}`;
+  Object.assign(live, { [key]: parsed.value });
+  return null;
+}
+
+/** A value as PostgreSQL would show it. */
+function show({ value }: Guc, source: GucSource): string {
+  const found = value(source);
+  if (typeof found === "boolean") return found ? "on" : "off";
+  return String(found);
 }
 
 /** A node's `pgraft.*` settings. */
-export interface GucService {
-  readonly live: Readonly<LiveSettings>;
-  /** Every setting, for `pgraft.settings`. */
-  views(): SettingView[];
-  /** Called after PostgreSQL has reloaded its configuration. */
-  configurationLoaded(): void;
-  /** Called when the Raft timing, the members or the primary have changed. */
-  groupChanged(): void;
-  /** Returns whether PostgreSQL needs a reload, and clears the request. */
-  takeReloadRequest(): boolean;
-  /** Writes the defaults before PostgreSQL's first start. */
-  prepare(): Promise<void>;
-  stop(): Promise<void>;
-}
-
-interface GucServiceState {
-  readonly ports: GucServicePorts;
-  readonly base: LiveSettings;
-  live: LiveSettings;
+export class GucService {
+  live: Readonly<LiveSettings>;
+  readonly #ha: Ha;
+  readonly #tasks: TaskQueue;
+  /** The values from pgraft.conf. */
+  readonly #base: LiveSettings;
   /** The users' values last read from PostgreSQL's files; null before the first read. */
-  files: ReadonlyMap<string, string> | null;
-  readonly refusals: Map<string, string>;
-  cluster: RaftTimingSettings | null;
+  #files: ReadonlyMap<string, string> | null = null;
   /** The defaults last written to PostgreSQL's files. */
-  written: ReadonlyMap<string, string>;
-  needsReload: boolean;
-  isStopped: boolean;
-  readTimer: Timer | null;
-  writeTimer: Timer | null;
-  work: Promise<void>;
-}
+  #written: ReadonlyMap<string, string> = new Map();
+  readonly #refusals = new Map<Guc, string>();
+  #needsReload = false;
 
-/** Creates the service, with the initial values from pgraft.conf. */
-export function createGucService(ports: GucServicePorts): GucService {
-  const { raft, log } = ports.config;
-  const base: LiveSettings = {
-    ...LIVE_DEFAULTS,
-    heartbeatIntervalMs: raft.heartbeatIntervalMs,
-    electionTimeoutMs: raft.electionTimeoutMs,
-    snapshotDistance: raft.snapshotDistance,
-    logLevel: log.level,
-  };
-  const state: GucServiceState = {
-    ports,
-    base,
-    live: { ...base },
-    files: null,
-    refusals: new Map(),
-    cluster: null,
-    written: new Map(),
-    needsReload: false,
-    isStopped: false,
-    readTimer: null,
-    writeTimer: null,
-    work: Promise.resolve(),
-  };
-  return {
-    get live(): Readonly<LiveSettings> {
-      return state.live;
-    },
-    views: () => GUC_DEFINITIONS.map((row) => viewOf(state, row)),
-    configurationLoaded: () => scheduleRead(state, READ_DELAY_MS),
-    groupChanged: () => groupChanged(state),
-    takeReloadRequest: () => {
-      const pending = state.needsReload;
-      state.needsReload = false;
-      return pending;
-    },
-    prepare: () => write(state),
-    async stop(): Promise<void> {
-      state.isStopped = true;
-      state.readTimer?.cancel();
-      state.writeTimer?.cancel();
-      await state.work;
-    },
-  };
-}
+  constructor(ha: Ha) {
+    const {
+      raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance },
+      log,
+    } = ha.node.config;
+    this.#ha = ha;
+    this.#tasks = new TaskQueue(ha.node.clock);
+    this.live = this.#base = {
+      heartbeatIntervalMs,
+      electionTimeoutMs,
+      snapshotDistance,
+      logLevel: log.level,
+      batchSize: 4096,
+      healthPeriodMs: 5000,
+      healthVerbose: false,
+      metricsEnabled: true,
+      traceEnabled: false,
+      forwardWrites: false,
+    };
+  }
 
-/** Runs tasks one at a time, and none after `stop()`. */
-function enqueue(state: GucServiceState, run: () => Promise<void>): void {
-  state.work = state.work.then(async () => {
-    if (!state.isStopped) await run();
-  }).catch((error) => {
+  /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
+  async prepare(): Promise<void> {
+    const defaults = this.#defaults();
+    if (await this.#ha.local?.instance.setPlaceholders(defaults)) {
+      this.#needsReload = true;
+    }
+    this.#written = defaults;
+  }
+
+  /** Called after PostgreSQL has reloaded its configuration. */
+  configurationLoaded(): void {
+    this.#tasks.after(READ_DELAY_MS, this.#readLater);
+  }
+
+  /** Called when the Raft timing, the members or the primary have changed. */
+  groupChanged(): void {
+    const timing = this.#ha.node.state(RAFT_TIMING);
+    const heartbeatIntervalMs = timing.heartbeatIntervalMs ??
+      this.#base.heartbeatIntervalMs;
+    const electionTimeoutMs = timing.electionTimeoutMs ??
+      this.#base.electionTimeoutMs;
+    if (this.#apply({ ...this.live, heartbeatIntervalMs, electionTimeoutMs })) {
+      LOG.info("The Raft timing changed for all nodes", {
+        heartbeatIntervalMs,
+        electionTimeoutMs,
+      });
+    }
+    if (
+      [...this.#defaults()].some(([name, text]) =>
+        this.#written.get(name) !== text
+      )
+    ) this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
+  }
+
+  /** Returns whether PostgreSQL needs a reload, and clears the request. */
+  takeReloadRequest(): boolean {
+    const pending = this.#needsReload;
+    this.#needsReload = false;
+    return pending;
+  }
+
+  views(): SettingRow[] {
+    const source = this.#source();
+    return GUCS.map((guc) => {
+      const { kind, description } = guc;
+      const name = PREFIX + guc.name;
+      const refusal = this.#refusals.get(guc) ?? this.#whyStale(guc, source);
+      return {
+        name,
+        setting: show(guc, source),
+        unit: "key" in guc && guc.key.endsWith("Ms") ? "ms" : null,
+        scope: kind === "cluster" || kind === "shown" ? "cluster" : "node",
+        change: "key" in guc ? "live" : kind === "restart" ? kind : "none",
+        file_setting: this.#files &&
+          (this.#files.get(name) ?? this.#written.get(name) ?? null),
+        state: refusal !== null
+          ? "refused"
+          : kind === "inert"
+          ? kind
+          : "applied",
+        reason: refusal ?? (kind === "inert" ? guc.why : null),
+        description,
+      };
+    });
+  }
+
+  stop(): Promise<void> {
+    return this.#tasks.stop();
+  }
+
+  readonly #writeLater = (): Promise<void> => this.prepare().catch(this.#retry);
+
+  readonly #readLater = async (): Promise<void> => {
+    const { kind } = this.#ha.state().phase;
+    // PostgreSQL is left alone during a failover.
+    if (kind === "sealing" || kind === "granted") {
+      this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
+    } else await this.#read().catch(this.#retry);
+  };
+
+  readonly #retry = (error: unknown): void => {
     LOG.info("The pgraft.* settings could not be applied yet", {
       reason: messageOf(error),
     });
-    if (!state.isStopped) scheduleRead(state, BUSY_DELAY_MS);
-  });
-}
+    this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
+  };
 
-function scheduleRead(state: GucServiceState, delayMs: number): void {
-  if (state.isStopped || state.readTimer) return;
-  state.readTimer = state.ports.clock.after(delayMs, () => {
-    state.readTimer = null;
-    if (state.ports.isBusy()) scheduleRead(state, BUSY_DELAY_MS);
-    else enqueue(state, () => read(state));
-  });
-}
-
-/** The default that PostgreSQL shows for a setting. */
-function defaultOf(
-  { written }: GucServiceState,
-  { name }: GucDefinition,
-): string | undefined {
-  return written.get(`${PREFIX}${name}`);
-}
-
-async function read(state: GucServiceState): Promise<void> {
-  const former = state.files;
-  const files = await state.ports.readFiles();
-  state.files = files;
-  const live = { ...state.live };
-  const requested = { ...state.live };
-  const pending: GucDefinition[] = [];
-  for (const row of GUC_DEFINITIONS) {
-    const text = files.get(row.name) ??
-      (row.change.kind === "live" ? defaultOf(state, row) : undefined);
-    if (text === undefined) {
-      state.refusals.delete(row.name);
-      continue;
+  async #read(): Promise<void> {
+    const rows = await this.#ha.local?.instance.query<
+      { name: string; setting: string | null }
+    >(USERS_GUC_QUERY) ?? [];
+    const former = this.#files;
+    const files = this.#files = new Map(
+      rows.map(({ name, setting }) => [name, setting ?? ""]),
+    );
+    const source = this.#source();
+    const live = { ...this.live };
+    const requested = { ...this.live };
+    const pending = new Map<Guc, string>();
+    for (const guc of GUCS) {
+      const name = PREFIX + guc.name;
+      const text = files.get(name) ??
+        (guc.kind === "live" ? this.#written.get(name) : undefined);
+      const now = show(guc, source);
+      if (text === undefined) this.#refusals.delete(guc);
+      else if (!("key" in guc)) {
+        this.#settle(guc, text, text === now ? null : guc.why);
+      } else if (guc.kind === "live") {
+        this.#settle(guc, text, take(guc, text, live));
+        const next = show(guc, { ...source, live });
+        if (next !== now) LOG.info(`${name} is ${next} now`);
+      } else if (former !== null && former.get(name) !== text) {
+        // Only a value that is new in the files asks for a change on all nodes.
+        const why = text === now ? null : take(guc, text, requested);
+        if (text !== now && why === null) pending.set(guc, text);
+        else this.#settle(guc, text, why);
+      }
     }
-    const isNew = former !== null && former.get(row.name) !== text;
-    if (row.change.kind === "cluster") {
-      if (isNew && text !== formatGucValue(row.value(sourceOf(state)))) {
-        const why = row.change.take(text, requested);
-        if (why === null) pending.push(row);
-        else refuse(state, row, text, why);
-      } else if (isNew) state.refusals.delete(row.name);
-    } else applyLocalSetting(state, row, text, live);
+    this.#apply(live);
+    if (pending.size === 0) return;
+    const why = await this.#proposeTiming(requested);
+    for (const [guc, text] of pending) this.#settle(guc, text, why);
   }
-  if (JSON.stringify(live) !== JSON.stringify(state.live)) {
-    state.live = live;
-    state.ports.apply(live);
+
+  /** Records why a value is refused, or with null that it is not. */
+  #settle(guc: Guc, text: string, why: string | null): void {
+    if (why === null) return void this.#refusals.delete(guc);
+    const reason = `"${text}" is refused: ${why}`;
+    if (this.#refusals.get(guc) === reason) return;
+    this.#refusals.set(guc, reason);
+    LOG.warning(
+      `${PREFIX}${guc.name} = ${reason}; it stays ${
+        show(guc, this.#source()) || "empty"
+      }`,
+    );
   }
-  if (pending.length > 0) await proposeTiming(state, pending, requested);
-}
 
-/** Applies or refuses a setting that is local to this node. */
-function applyLocalSetting(
-  state: GucServiceState,
-  row: GucDefinition,
-  text: string,
-  live: LiveSettings,
-): void {
-  const { change } = row;
-  const now = formatGucValue(row.value(sourceOf(state)));
-  if (change.kind === "live") {
-    const why = change.take(text, live);
-    if (why !== null) return refuse(state, row, text, why);
-    state.refusals.delete(row.name);
-    const next = formatGucValue(row.value({ ...sourceOf(state), live }));
-    if (next !== now) LOG.info(`${PREFIX}${row.name} is ${next} now`);
-    return;
+  /** Returns why the timing is refused, or null. */
+  async #proposeTiming(
+    { heartbeatIntervalMs, electionTimeoutMs }: LiveSettings,
+  ): Promise<string | null> {
+    const change = { heartbeatIntervalMs, electionTimeoutMs };
+    const why = validateRaftTiming(change);
+    if (why !== null) return why;
+    // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
+    if (this.#ha.state().mode === "off") {
+      return "with synchronous_mode off, failover is safe by these times: choose another mode first";
+    }
+    try {
+      const result = await this.#ha.node.internal.propose(RAFT_TIMING, change);
+      return result.kind === "done" ? null : result.why;
+    } catch (error) {
+      return `the group did not agree to it (${
+        messageOf(error)
+      }); set it to another value and back to try again`;
+    }
   }
-  if (text === now) state.refusals.delete(row.name);
-  else refuse(state, row, text, refusalReason(row));
-}
 
-function refusalReason({ change }: GucDefinition): string {
-  switch (change.kind) {
-    case "restart":
-      return `it needs a restart: set ${change.where} of pgraft.conf, and restart pgraft serve`;
-    case "shown":
-    case "inert":
-      return change.why;
-    default:
-      return "it can't be applied";
+  /** Puts settings into effect. Returns whether they are new. */
+  #apply(live: LiveSettings): boolean {
+    if (JSON.stringify(live) === JSON.stringify(this.live)) return false;
+    const { node } = this.#ha;
+    const {
+      logLevel,
+      heartbeatIntervalMs,
+      electionTimeoutMs,
+      snapshotDistance,
+      batchSize,
+    } = this.live = live;
+    node.logLevel.configure(logLevel);
+    node.electionTimeoutMs = electionTimeoutMs;
+    if (node.hasJoined) {
+      node.raft.tune({
+        heartbeatIntervalMs,
+        electionTimeoutMs,
+        snapshotDistance,
+        maxAppendEntries: batchSize,
+      });
+    }
+    return true;
   }
-}
 
-function refuse(
-  state: GucServiceState,
-  row: GucDefinition,
-  text: string,
-  why: string,
-): void {
-  const reason = `"${text}" is refused: ${why}`;
-  if (state.refusals.get(row.name) === reason) return;
-  state.refusals.set(row.name, reason);
-  const now = formatGucValue(row.value(sourceOf(state)));
-  LOG.warning(
-    `${PREFIX}${row.name} = ${reason}; it stays ${now === "" ? "empty" : now}`,
-  );
-}
-
-async function proposeTiming(
-  state: GucServiceState,
-  rows: readonly GucDefinition[],
-  { heartbeatIntervalMs, electionTimeoutMs }: LiveSettings,
-): Promise<void> {
-  const change = { heartbeatIntervalMs, electionTimeoutMs };
-  const why = validateRaftTiming(change) ?? state.ports.timesFixed() ??
-    await proposalFault(state, change);
-  for (const row of rows) {
-    const text = state.files?.get(row.name) ?? "";
-    if (why === null) state.refusals.delete(row.name);
-    else refuse(state, row, text, why);
+  #source(): GucSource {
+    const { node } = this.#ha;
+    const members = node.hasJoined ? node.raft.status().members : [];
+    return {
+      config: node.config,
+      live: this.live,
+      members: members.length,
+      peers: members.map(({ id, address }) => `${id}:${address}`).join(","),
+      isPrimary: ownOpenEpoch(node) !== 0,
+    };
   }
-}
 
-async function proposalFault(
-  { ports }: GucServiceState,
-  change: RaftTimingChange,
-): Promise<string | null> {
-  try {
-    const result = await ports.propose(change);
-    return result.kind === "done" ? null : result.why;
-  } catch (error) {
-    return `the group did not agree to it (${
-      messageOf(error)
-    }); set it to another value and back to try again`;
+  /** Node-local settings default to their values from pgraft.conf, so that ALTER SYSTEM RESET returns to those. */
+  #defaults(): Map<string, string> {
+    const source = this.#source();
+    return new Map(
+      GUCS.map((
+        guc,
+      ) => [
+        PREFIX + guc.name,
+        show(
+          guc,
+          guc.kind === "live" ? { ...source, live: this.#base } : source,
+        ),
+      ]),
+    );
   }
-}
 
-/** Applies the replicated Raft timing, and schedules a rewrite of the defaults if they changed. */
-function groupChanged(state: GucServiceState): void {
-  const { ports } = state;
-  const cluster = ports.cluster();
-  if (cluster !== state.cluster) {
-    state.cluster = cluster;
-    applyClusterTiming(state, cluster);
+  /** A local file may still hold an earlier value of a cluster-wide setting. */
+  #whyStale(guc: Guc, source: GucSource): string | null {
+    const text = this.#files?.get(PREFIX + guc.name);
+    if (guc.kind !== "cluster" || text === undefined) return null;
+    const parsed = guc.type.parse(text.trim());
+    if (parsed.ok && parsed.value === this.live[guc.key]) return null;
+    return `"${text}" is set in this server's files, and all nodes have ${
+      show(guc, source)
+    }: it was set elsewhere or later`;
   }
-  if (state.writeTimer || state.isStopped) return;
-  if (isSame(defaultsToPublish(state), state.written)) return;
-  state.writeTimer = ports.clock.after(WRITE_DELAY_MS, () => {
-    state.writeTimer = null;
-    enqueue(state, () => write(state));
-  });
-}
-
-function applyClusterTiming(
-  state: GucServiceState,
-  cluster: RaftTimingSettings,
-): void {
-  const { live, base, ports } = state;
-  const {
-    heartbeatIntervalMs = base.heartbeatIntervalMs,
-    electionTimeoutMs = base.electionTimeoutMs,
-  } = withoutNulls(cluster);
-  const isAsBefore = heartbeatIntervalMs === live.heartbeatIntervalMs &&
-    electionTimeoutMs === live.electionTimeoutMs;
-  if (isAsBefore) return;
-  state.live = { ...live, heartbeatIntervalMs, electionTimeoutMs };
-  LOG.info("The Raft timing changed for all nodes", {
-    heartbeatIntervalMs,
-    electionTimeoutMs,
-  });
-  ports.apply(state.live);
-}
-
-function withoutNulls(
-  { heartbeatIntervalMs, electionTimeoutMs }: RaftTimingSettings,
-): Partial<RaftTimingChange> {
-  return {
-    ...(heartbeatIntervalMs === null ? {} : { heartbeatIntervalMs }),
-    ...(electionTimeoutMs === null ? {} : { electionTimeoutMs }),
-  };
-}
-
-function sourceOf({ ports, live }: GucServiceState): GucSource {
-  return { ...ports.group(), config: ports.config, live };
-}
-
-/**
- * The defaults for PostgreSQL's files. Node-local settings get their values from pgraft.conf, so that ALTER SYSTEM
- * RESET returns to those.
- */
-function defaultsToPublish(state: GucServiceState): Map<string, string> {
-  const source = sourceOf(state);
-  return new Map(GUC_DEFINITIONS.map((row): [string, string] => {
-    const live = row.change.kind === "live" ? state.base : state.live;
-    return [
-      `${PREFIX}${row.name}`,
-      formatGucValue(row.value({ ...source, live })),
-    ];
-  }));
-}
-
-async function write(state: GucServiceState): Promise<void> {
-  const files = defaultsToPublish(state);
-  if (await state.ports.writeFiles(files)) state.needsReload = true;
-  state.written = files;
-}
-
-function isSame(
-  one: ReadonlyMap<string, string>,
-  other: ReadonlyMap<string, string>,
-): boolean {
-  return JSON.stringify([...one]) === JSON.stringify([...other]);
-}
-
-function viewOf(state: GucServiceState, row: GucDefinition): SettingView {
-  const { change } = row;
-  const setting = formatGucValue(row.value(sourceOf(state)));
-  const fileSetting = state.files &&
-    (state.files.get(row.name) ?? defaultOf(state, row) ?? null);
-  const reason = state.refusals.get(row.name) ??
-    (change.kind === "inert"
-      ? change.why
-      : staleFileReason(state, row, setting));
-  return {
-    name: `${PREFIX}${row.name}`,
-    setting,
-    unit: row.unit ?? null,
-    scope: change.kind === "cluster" || change.kind === "shown"
-      ? "cluster"
-      : "node",
-    change: change.kind === "live" || change.kind === "cluster"
-      ? "live"
-      : change.kind === "restart"
-      ? "restart"
-      : "none",
-    fileSetting,
-    state: state.refusals.has(row.name) ||
-        (reason !== null && change.kind !== "inert")
-      ? "refused"
-      : change.kind === "inert"
-      ? "inert"
-      : "applied",
-    reason,
-    description: row.description,
-  };
-}
-
-/** A local file may still hold an earlier value of a cluster-wide setting. */
-function staleFileReason(
-  state: GucServiceState,
-  row: GucDefinition,
-  setting: string,
-): string | null {
-  const text = state.files?.get(row.name);
-  if (row.change.kind !== "cluster" || text === undefined) return null;
-  const requested = { ...state.live };
-  const isRead = row.change.take(text, requested) === null;
-  const shown = formatGucValue(
-    row.value({ ...sourceOf(state), live: requested }),
-  );
-  if (isRead && shown === setting) return null;
-  return `"${text}" is set in this server's files, and all nodes have ${setting}: it was set elsewhere or later`;
 }

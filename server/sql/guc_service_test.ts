@@ -1,78 +1,87 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import type { SyncMode } from "../../pg/cluster/mod.ts";
 import {
   type ManualClock,
   manualClock,
 } from "../../tests/kits/raft/http/clock_kit.ts";
-import { loadConfiguration } from "../platform/config/load.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import type {
-  RaftTimingChange,
-  RaftTimingSettings,
+import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
+import { Ha } from "../ha/ha.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { CLUSTER } from "../ha/state.ts";
+import type { StatePart } from "../platform/state/machine.ts";
+import {
+  RAFT_TIMING,
+  type RaftTimingChange,
+  type RaftTimingResult,
 } from "../platform/state/parts.ts";
-import { createGucService, type GucService } from "./guc_service.ts";
-import type { LiveSettings } from "./guc_table.ts";
+import { GucService } from "./guc_service.ts";
 
 interface Bench {
   readonly settings: GucService;
   readonly clock: ManualClock;
   readonly files: Map<string, string>;
-  readonly applied: LiveSettings[];
+  /** What Raft was tuned with. */
+  readonly applied: unknown[];
   readonly proposed: RaftTimingChange[];
-  readonly group: {
-    cluster: RaftTimingSettings;
-    fixed: string | null;
-    isPrimary: boolean;
-  };
+  readonly group: { mode: SyncMode; isPrimary: boolean };
+  /** Commits a timing for all nodes. */
+  commit(change: RaftTimingChange): RaftTimingResult;
   readonly written: Map<string, string>[];
   /** Has the server's files read, as after a reload. */
   reload(): Promise<void>;
 }
 
-async function configOf(): Promise<NodeConfig> {
-  const loaded = await loadConfiguration({
-    args: [
-      "--node-id=1",
-      "--cluster-members=1@127.0.0.1:7400",
-      "--raft-listen=127.0.0.1:7400",
-    ],
-    env: {},
-    readFile: () => Promise.resolve(null),
-  });
-  if (!loaded.ok) throw new Error("The configuration is wrong");
-  return loaded.config;
-}
-
 async function bench(): Promise<Bench> {
   const clock = manualClock();
   const files = new Map<string, string>();
-  const applied: LiveSettings[] = [];
+  const applied: unknown[] = [];
   const proposed: RaftTimingChange[] = [];
   const written: Map<string, string>[] = [];
-  const group: Bench["group"] = {
-    cluster: { heartbeatIntervalMs: null, electionTimeoutMs: null },
-    fixed: null,
-    isPrimary: false,
+  const group: Bench["group"] = { mode: "quorum", isPrimary: false };
+  const commit: Bench["commit"] = (change) => {
+    const result = applyTo(node.machine, RAFT_TIMING, change);
+    settings.groupChanged();
+    return result;
   };
-  const settings = createGucService({
-    config: await configOf(),
+  const { local: node } = await idleNode();
+  Object.assign(node, {
     clock,
-    group: () => ({ members: 3, peers: "", isPrimary: group.isPrimary }),
-    cluster: () => group.cluster,
-    propose: (change) => {
-      proposed.push(change);
-      group.cluster = change;
-      settings.groupChanged();
-      return Promise.resolve({ kind: "done" });
+    stage: "running",
+    raft: {
+      status: () => ({ members: [] }),
+      tune: (options: unknown) => applied.push(options),
     },
-    timesFixed: () => group.fixed,
-    apply: (live) => void applied.push(live),
-    readFiles: () => Promise.resolve(new Map(files)),
-    writeFiles: (all) => {
+    internal: {
+      propose: (_part: unknown, change: RaftTimingChange) => {
+        proposed.push(change);
+        return Promise.resolve(commit(change));
+      },
+    },
+  });
+  const instance = {
+    query: () =>
+      Promise.resolve(
+        [...files].map(([name, setting]) => ({
+          name: `pgraft.${name}`,
+          setting,
+        })),
+      ),
+    setPlaceholders: (all: Map<string, string>) => {
       written.push(new Map(all));
       return Promise.resolve(true);
     },
-    isBusy: () => false,
+  };
+  Object.assign(node, {
+    state: (part: StatePart) =>
+      part !== CLUSTER ? node.machine.get(part) : {
+        mode: group.mode,
+        phase: { kind: "open", epoch: 1 },
+        grants: [{ epoch: 1, winner: { id: group.isPrimary ? 1 : 2 } }],
+      },
   });
+  const settings: GucService = new GucService(
+    Ha.create(node, { instance } as unknown as LocalPostgres),
+  );
   await settings.prepare();
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
@@ -80,7 +89,17 @@ async function bench(): Promise<Bench> {
     clock.pass(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   };
-  return { settings, clock, files, applied, proposed, group, written, reload };
+  return {
+    settings,
+    clock,
+    files,
+    applied,
+    proposed,
+    group,
+    commit,
+    written,
+    reload,
+  };
 }
 
 function viewOf(
@@ -97,7 +116,7 @@ function viewOf(
   return { setting, state, reason };
 }
 
-Deno.test("a setting of the node is taken over at a reload, and led back by a reset", async () => {
+Deno.test("a setting of the node is applied at a reload, and a reset restores it", async () => {
   const one = await bench();
   await one.reload();
   one.files.set("trace_enabled", "on");
@@ -173,23 +192,22 @@ Deno.test("times that do not fit, or can't change now, are refused", async () =>
     viewOf(one, "heartbeat_interval").reason ?? "",
     /at least 3 times/,
   );
-  one.group.fixed = "the mode is off";
+  one.group.mode = "off";
   one.files.set("heartbeat_interval", "200");
   await one.reload();
   assertMatch(
     viewOf(one, "heartbeat_interval").reason ?? "",
-    /the mode is off/,
+    /with synchronous_mode off/,
   );
   assertEquals(one.proposed, []);
   await one.settings.stop();
 });
 
-Deno.test("what others have set is taken over, shown by the server, and wished to be read once", async () => {
+Deno.test("what others have set is taken over, shown by the server, and asks for one reload", async () => {
   const one = await bench();
   await one.reload();
   one.settings.takeReloadRequest();
-  one.group.cluster = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
-  one.settings.groupChanged();
+  one.commit({ heartbeatIntervalMs: 50, electionTimeoutMs: 500 });
   one.clock.pass(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   assertEquals(one.settings.live.heartbeatIntervalMs, 50);
@@ -199,7 +217,7 @@ Deno.test("what others have set is taken over, shown by the server, and wished t
   await one.settings.stop();
 });
 
-Deno.test("what a server shows of before a promotion is not taken for a wish", async () => {
+Deno.test("a default from before a promotion is not taken for a request", async () => {
   const one = await bench();
   await one.reload();
   one.group.isPrimary = true;

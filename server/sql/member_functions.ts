@@ -5,8 +5,7 @@ import {
   parseHostPort,
 } from "../../base/mod.ts";
 import { clusterToJson } from "../health/status.ts";
-import { type CallDeadline, Problem } from "../platform/http/problem.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
 import {
   type BridgeContext,
@@ -35,17 +34,6 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
   ["pgraft_kv_put", 4],
   ["pgraft_kv_delete", 5],
 ]);
-
-/** Throws unless this node is a running member. */
-function requireRunning({ node }: BridgeContext): true {
-  node.requireMember();
-  return true;
-}
-
-function init(context: BridgeContext, args: readonly BridgeArgument[]): true {
-  if (args.length > 0) requireOwn(context, args);
-  return requireRunning(context);
-}
 
 function requireOwn(
   { node, ha }: BridgeContext,
@@ -87,32 +75,6 @@ function addressAt(
   return { host, port: requireNumberArgument(args, portAt, "port", PORTS) };
 }
 
-async function add(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<true> {
-  requireRunning(context);
-  requireLeader(context);
-  const isShort = args.length === 2;
-  const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
-  const address = isShort
-    ? peerAt(args)
-    : formatHostPort(addressAt(args, 1, 2));
-  refuseDouble(context, id, address);
-  await context.members.add(
-    { id, address },
-    end,
-    (why) =>
-      new SqlProblem(
-        "08001",
-        why,
-        "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
-      ),
-  );
-  return true;
-}
-
 function peerAt(args: readonly BridgeArgument[]): string {
   const peer = requireTextArgument(args, 0, "peer").trim();
   const at = parseHostPort(peer);
@@ -136,157 +98,134 @@ function refuseDouble(
   );
 }
 
-async function remove(
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-): Promise<true> {
-  requireRunning(context);
-  const id = requireNumberArgument(args, 0, "node_id", IDS);
-  requireLeader(context);
-  const { node } = context;
-  if (!node.status().members.some((member) => member.id === id)) {
-    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-  }
-  await context.members.remove(id, end);
-  return true;
-}
-
-function queue({ pending }: BridgeContext): unknown {
-  return [...pending].map((change, i) => {
-    const type = COMMAND_TYPES.get(change.operation) ?? OTHER_COMMAND;
-    const values = change.arguments;
-    const isMember = type <= 2;
-    const id = isMember ? values.find((one) => typeof one === "number") : null;
-    return {
-      cmd_position: i + 1,
-      command_type: type,
-      node_id: id ?? null,
-      address: isMember
-        ? values.find((one) => typeof one === "string") ?? null
-        : null,
-      port: isMember && values.length === 3 ? values[2] : null,
-      log_data: isMember ? null : values.map(String).join(", "),
-    };
-  });
-}
-
 /** The operations on the membership. */
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_init: init,
-  pgraft_start: requireRunning,
+  pgraft_init: (context, args) => {
+    if (args.length > 0) requireOwn(context, args);
+    context.node.requireMember();
+    return true;
+  },
+  pgraft_start: ({ node }) => {
+    node.requireMember();
+    return true;
+  },
   pgraft_stop: (context) => {
     context.stopNode();
     return true;
   },
-  pgraft_add_node: add,
-  pgraft_remove_node: remove,
-  pgraft_get_queue_status: queue,
+  pgraft_add_node: async (context, args, end) => {
+    context.node.requireMember();
+    requireLeader(context);
+    const isShort = args.length === 2;
+    const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
+    const address = isShort
+      ? peerAt(args)
+      : formatHostPort(addressAt(args, 1, 2));
+    refuseDouble(context, id, address);
+    await context.members.add(
+      { id, address },
+      end,
+      (why) =>
+        new SqlProblem(
+          "08001",
+          why,
+          "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
+        ),
+    );
+    return true;
+  },
+  pgraft_remove_node: async (context, args, end) => {
+    context.node.requireMember();
+    const id = requireNumberArgument(args, 0, "node_id", IDS);
+    requireLeader(context);
+    const { node } = context;
+    if (!node.status().members.some((member) => member.id === id)) {
+      throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+    }
+    await context.members.remove(id, end);
+    return true;
+  },
+  pgraft_get_queue_status: ({ pending }) =>
+    [...pending].map((change, i) => {
+      const type = COMMAND_TYPES.get(change.operation) ?? OTHER_COMMAND;
+      const values = change.arguments;
+      const isMember = type <= 2;
+      const id = isMember
+        ? values.find((one) => typeof one === "number")
+        : null;
+      return {
+        cmd_position: i + 1,
+        command_type: type,
+        node_id: id ?? null,
+        address: isMember
+          ? values.find((one) => typeof one === "string") ?? null
+          : null,
+        port: isMember && values.length === 3 ? values[2] : null,
+        log_data: isMember ? null : values.map(String).join(", "),
+      };
+    }),
 };
 
 function url(scheme: string, address: string): string {
   return address === "" ? "" : `${scheme}://${address}`;
 }
 
-function apiOf({ node }: BridgeContext, id: number): string {
-  return node.state(MEMBER_TABLE).get(id)?.api ?? "";
-}
-
-function memberList(context: BridgeContext): unknown {
-  const { members, leaderId } = context.node.status();
-  const { peers, api } = context.node.schemes;
-  return members.map((member) => ({
-    memberID: String(member.id),
-    peerURLs: url(peers, member.address),
-    clientURLs: url(api, apiOf(context, member.id)),
-    status: member.id === leaderId
-      ? "leader"
-      : context.node.isReachable(member)
-      ? "follower"
-      : "unavailable",
-  }));
-}
-
-function memberDetails(context: BridgeContext): unknown {
-  const { members, leaderId } = context.node.status();
-  const { peers, api } = context.node.schemes;
-  return members.map((member) => ({
-    ID: String(member.id),
-    Name: context.node.nameOf(member.id),
-    PeerURLs: url(peers, member.address),
-    ClientURLs: url(api, apiOf(context, member.id)),
-    IsLeader: member.id === leaderId,
-    IsLearner: member.role === "learner",
-  }));
-}
-
-function clusterHealth(context: BridgeContext): unknown {
-  const { members, leaderId } = context.node.status();
-  return members.map((member) => ({
-    member: context.node.nameOf(member.id),
-    isLeader: member.id === leaderId,
-    isLearner: member.role === "learner",
-    health: context.node.isReachable(member),
-  }));
-}
-
-function endpointStatus(context: BridgeContext): unknown {
-  const { node } = context;
-  const raft = node.status();
-  return [{
-    endpoint: node.apiAddress,
-    isLeader: raft.leaderId === node.id,
-    raftTerm: raft.term,
-    raftIndex: raft.commitIndex,
-    raftAppliedIndex: raft.appliedIndex,
-    dbSize: raft.logSizeBytes,
-    leader: raft.leaderId,
-    leaderIndex: raft.commitIndex,
-    uptime: uptimeSeconds(context),
-  }];
-}
-
-async function endpointHealth({ node }: BridgeContext): Promise<unknown> {
-  const startedAtMs = node.clock.nowMs();
-  let health = true;
-  try {
-    node.status();
-    await node.raft.read(() => {}, { timeoutMs: TRY_TIMEOUT_MS });
-  } catch {
-    health = false;
-  }
-  const took = `${(node.clock.nowMs() - startedAtMs).toFixed(3)}ms`;
-  return [{ endpoint: node.apiAddress, health, took }];
-}
-
-function overview({ ha }: BridgeContext): unknown {
-  const { leader_id, primary, sync, members } = clusterToJson(ha);
-  return members.map((member) => ({
-    node_id: member.id,
-    name: member.name,
-    kind: member.kind,
-    role: member.role,
-    state: member.state,
-    raft: member.raft,
-    is_leader: member.id === leader_id,
-    is_primary: member.id === primary?.id,
-    host: member.host ?? null,
-    port: member.port ?? null,
-    timeline: member.timeline ?? null,
-    lsn: member.lsn ?? null,
-    lag_bytes: member.lag_bytes ?? null,
-    sync: sync?.standbys.includes(member.id) ?? false,
-    last_contact_ms: member.last_contact_ms,
-    trouble: member.trouble ?? null,
-  }));
-}
-
 /** The views of the members. */
 export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
-  cluster_overview: overview,
-  member_list: memberList,
-  member_details: memberDetails,
-  cluster_health: clusterHealth,
+  cluster_overview: ({ ha }) => {
+    const { leader_id, primary, sync, members } = clusterToJson(ha);
+    return members.map((member) => ({
+      node_id: member.id,
+      name: member.name,
+      kind: member.kind,
+      role: member.role,
+      state: member.state,
+      raft: member.raft,
+      is_leader: member.id === leader_id,
+      is_primary: member.id === primary?.id,
+      host: member.host ?? null,
+      port: member.port ?? null,
+      timeline: member.timeline ?? null,
+      lsn: member.lsn ?? null,
+      lag_bytes: member.lag_bytes ?? null,
+      sync: sync?.standbys.includes(member.id) ?? false,
+      last_contact_ms: member.last_contact_ms,
+      trouble: member.trouble ?? null,
+    }));
+  },
+  member_list: ({ node }) => {
+    const { members, leaderId } = node.status();
+    return members.map((member) => ({
+      memberID: String(member.id),
+      peerURLs: url(node.schemes.peers, member.address),
+      clientURLs: url(node.schemes.api, node.describe(member).api),
+      status: member.id === leaderId
+        ? "leader"
+        : node.isReachable(member)
+        ? "follower"
+        : "unavailable",
+    }));
+  },
+  member_details: ({ node }) => {
+    const { members, leaderId } = node.status();
+    return members.map((member) => ({
+      ID: String(member.id),
+      Name: node.nameOf(member.id),
+      PeerURLs: url(node.schemes.peers, member.address),
+      ClientURLs: url(node.schemes.api, node.describe(member).api),
+      IsLeader: member.id === leaderId,
+      IsLearner: member.role === "learner",
+    }));
+  },
+  cluster_health: ({ node }) => {
+    const { members, leaderId } = node.status();
+    return members.map((member) => ({
+      member: node.nameOf(member.id),
+      isLeader: member.id === leaderId,
+      isLearner: member.role === "learner",
+      health: node.isReachable(member),
+    }));
+  },
   cluster_info: ({ node }) => {
     const raft = node.status();
     return [{
@@ -298,8 +237,33 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       raftAppliedIndex: raft.appliedIndex,
     }];
   },
-  endpoint_status: endpointStatus,
-  endpoint_health: endpointHealth,
+  endpoint_status: (context) => {
+    const { node } = context;
+    const raft = node.status();
+    return [{
+      endpoint: node.apiAddress,
+      isLeader: raft.leaderId === node.id,
+      raftTerm: raft.term,
+      raftIndex: raft.commitIndex,
+      raftAppliedIndex: raft.appliedIndex,
+      dbSize: raft.logSizeBytes,
+      leader: raft.leaderId,
+      leaderIndex: raft.commitIndex,
+      uptime: uptimeSeconds(context),
+    }];
+  },
+  endpoint_health: async ({ node }) => {
+    const startedAtMs = node.clock.nowMs();
+    let health = true;
+    try {
+      node.status();
+      await node.raft.read(() => {}, { timeoutMs: TRY_TIMEOUT_MS });
+    } catch {
+      health = false;
+    }
+    const took = `${(node.clock.nowMs() - startedAtMs).toFixed(3)}ms`;
+    return [{ endpoint: node.apiAddress, health, took }];
+  },
   auth_status: ({ node }) => [{
     enabled: node.config.api.tokenFile !== null,
     revision: 0,

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
-import { BRIDGE_OPERATIONS } from "./functions.ts";
+import { BRIDGE_OPERATIONS } from "./execute_statement.ts";
 
 /** What functions with a body of their own call. */
 const CALLED_BY_BODIES = ["pgraft_execute", "pgraft_execute_wait"];

@@ -1,6 +1,26 @@
-import type { RaftOperationKind } from "../../raft/mod.ts";
+import {
+  RAFT_OPERATION_KINDS,
+  type RaftOperationKind,
+} from "../../raft/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
+import type { SQL_OPERATION_RESPONSE } from "../kv/schemas.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { JsonOf } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
+import { redactSqlLiterals, whyNotReplicable } from "./statements.ts";
+
+/** A queue without operations. */
+export const EMPTY_SQL_QUEUE: SqlQueue = { operations: [] };
+
+/** How many operations may wait. */
+export const MAX_SQL_WAITING = 1000;
+/** How many characters of SQL may wait. */
+const MAX_SQL_WAITING_CHARS = 8 << 20;
+/** How many results are kept; the oldest go first. */
+export const MAX_SQL_RESULTS = 1000;
+/** How many characters of finished operations' SQL are kept. */
+const MAX_SQL_RESULT_CHARS = 2 << 20;
 
 /** Statements committed through Raft, for the primary to run. */
 export interface SqlOperation {
@@ -57,18 +77,6 @@ export interface SqlQueue {
   readonly operations: readonly SqlOperation[];
 }
 
-/** A queue without operations. */
-export const EMPTY_SQL_QUEUE: SqlQueue = { operations: [] };
-
-/** How many operations may wait. */
-export const MAX_SQL_WAITING = 1000;
-/** How many characters of SQL may wait. */
-const MAX_SQL_WAITING_CHARS = 8 << 20;
-/** How many results are kept; the oldest go first. */
-export const MAX_SQL_RESULTS = 1000;
-/** How many characters of finished operations' SQL are kept. */
-const MAX_SQL_RESULT_CHARS = 2 << 20;
-
 /** The next operation to run; null if there is none. */
 export function nextSqlOperation(
   { operations }: SqlQueue,
@@ -86,11 +94,13 @@ export const SQL_QUEUE = valuePart<SqlQueue, SqlCommand, SqlResult>({
       : finish(queue, command, openEpochOf(entry.machine)),
 });
 
+type Applied = { readonly state: SqlQueue; readonly result: SqlResult };
+
 function submit(
   queue: SqlQueue,
   { kind, sql, database, role, atMs }: Extract<SqlCommand, { type: "submit" }>,
   { index, term }: { readonly index: number; readonly term: number },
-): { readonly state: SqlQueue; readonly result: SqlResult } {
+): Applied {
   const waiting = queue.operations.filter(({ outcome }) => outcome === null);
   const chars = charsOf(waiting) + sql.length;
   if (waiting.length >= MAX_SQL_WAITING || chars > MAX_SQL_WAITING_CHARS) {
@@ -119,7 +129,7 @@ function finish(
   queue: SqlQueue,
   { index, outcome, sql }: Extract<SqlCommand, { type: "finish" }>,
   openEpoch: number,
-): { readonly state: SqlQueue; readonly result: SqlResult } {
+): Applied {
   const isNext = nextSqlOperation(queue)?.index === index;
   if (!isNext || outcome.epoch !== openEpoch) {
     const why = isNext
@@ -148,4 +158,103 @@ function withoutOldest(operations: readonly SqlOperation[]): SqlOperation[] {
     (over.length > 1 && charsOf(over) > MAX_SQL_RESULT_CHARS)
   ) over.shift();
   return [...over, ...waiting];
+}
+
+/** The operation kinds allowed for replicated SQL. */
+const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
+  .filter((kind) => kind !== "config_change" && kind !== "snapshot");
+
+/** A request to run SQL in a database as a role. */
+interface SqlSubmission {
+  readonly sql: string;
+  readonly kind: string;
+  readonly database: string;
+  readonly role: string;
+}
+
+function isKind(kind: string): kind is RaftOperationKind {
+  return SQL_KINDS.some((one) => one === kind);
+}
+
+/**
+ * Validates a submission, and makes the command for it.
+ *
+ * @param submission The request.
+ * @returns The command.
+ * @throws {Problem} If the submission is invalid. Nothing was appended.
+ */
+export function submissionOf(
+  { sql, kind, database, role }: SqlSubmission,
+): SqlCommand {
+  if (!isKind(kind)) {
+    throw new Problem(
+      "bad_request",
+      `invalid kind "${kind}": it is one of ${SQL_KINDS.join(", ")}`,
+    );
+  }
+  if (database === "" || role === "") {
+    throw new Problem("bad_request", "Name the database and the role");
+  }
+  const why = whyNotReplicable(sql);
+  if (why !== null) throw new Problem("bad_request", why);
+  const atMs = Date.now();
+  return { type: "submit", kind, sql, database, role, atMs };
+}
+
+/**
+ * Returns the index of a submission that was queued.
+ *
+ * @returns The operation's index.
+ * @throws {Problem} When it was refused.
+ */
+export function submissionIndex(answer: SqlResult): number {
+  if (answer.kind === "queued") return answer.index;
+  const why = answer.kind === "refused"
+    ? answer.why
+    : "The SQL operation was not queued";
+  throw new Problem("busy", why);
+}
+
+/** Finds an operation by index in the local state; null if it is unknown. */
+export function findSqlOperation(
+  node: LocalNode,
+  index: number,
+): SqlOperation | null {
+  return node.state(SQL_QUEUE).operations.find((one) => one.index === index) ??
+    null;
+}
+
+/** Waits until an operation has finished or the timeout expires. */
+export async function waitForSqlOperation(
+  node: LocalNode,
+  index: number,
+  timeoutMs: number,
+  signal: AbortSignal,
+): Promise<SqlOperation | null> {
+  await node.waitFor(
+    () => (findSqlOperation(node, index)?.outcome ?? null) !== null,
+    timeoutMs,
+    signal,
+  );
+  return findSqlOperation(node, index);
+}
+
+/** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */
+export function operationToJson(
+  operation: SqlOperation,
+): JsonOf<typeof SQL_OPERATION_RESPONSE> {
+  const { outcome } = operation;
+  return {
+    raft_index: operation.index,
+    kind: operation.kind,
+    state: outcome?.state ?? "waiting",
+    sqlstate: outcome?.sqlState || null,
+    error: outcome?.message || null,
+    database: operation.database,
+    role: operation.role,
+    sql: redactSqlLiterals(operation.sql),
+    submitted_at: new Date(operation.submittedAtMs).toISOString(),
+    finished_at: outcome ? new Date(outcome.atMs).toISOString() : null,
+    epoch: outcome?.epoch ?? null,
+  };
 }

@@ -20,14 +20,14 @@ import type {
 import { EXTENSION_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { CONTROL_DATABASE, installExtension } from "./extension.ts";
-import { SQL_QUEUE } from "./queue.ts";
 import {
   findSqlOperation,
   operationToJson,
+  SQL_QUEUE,
   submissionIndex,
   submissionOf,
   waitForSqlOperation,
-} from "./submit.ts";
+} from "./queue.ts";
 
 /** How long an operation is waited for. */
 const RUN_WAIT_MS = 55_000;

@@ -1,26 +1,22 @@
 import { formatHostPort } from "../../base/mod.ts";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { scramKeys } from "../../pg/protocol/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { CLUSTER, openEpochOf } from "../ha/state.ts";
+import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { RAFT_TIMING } from "../platform/state/parts.ts";
 import type { BridgeUser } from "./authentication.ts";
-import { type BridgeListener, startBridge } from "./bridge.ts";
+import {
+  type BridgeListener,
+  type BridgeOptions,
+  startBridge,
+} from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
-import { type SqlExecutor, startSqlExecutor } from "./executor.ts";
-import {
-  type ExtensionInstaller,
-  startExtensionInstaller,
-} from "./extension.ts";
-import {
-  createGucService,
-  type GucService,
-  USERS_GUC_QUERY,
-} from "./guc_service.ts";
+import { SqlExecutor } from "./executor.ts";
+import { ExtensionInstaller } from "./extension.ts";
+import { GucService } from "./guc_service.ts";
 import { HealthMonitor } from "./health.ts";
 import { SQL_QUEUE } from "./queue.ts";
 
@@ -44,29 +40,11 @@ export class SqlServices {
   constructor(health: Health, hub: WatchHub, stopNode: () => void) {
     const ha = this.#ha = health.ha;
     const { node, local } = ha;
-    const { clock, config, raft } = node;
-    const settings = this.settings = createSettings(ha);
-    const primary = local &&
-      {
-        instance: local.instance,
-        clock,
-        primaryEpoch: () => node.hasJoined ? ownOpenEpoch(ha) : 0,
-      };
-    this.#installer = primary && config.bridge.createExtension
-      ? startExtensionInstaller(primary)
+    const settings = this.settings = new GucService(ha);
+    this.#installer = local && node.config.bridge.createExtension
+      ? new ExtensionInstaller(node, local.instance)
       : null;
-    this.#executor = primary && startSqlExecutor({
-      ...primary,
-      queue: () => node.state(SQL_QUEUE),
-      confirm: () => raft.read(() => {}),
-      finish: async (index, outcome, sql) =>
-        void await node.internal.propose(SQL_QUEUE, {
-          type: "finish",
-          index,
-          outcome,
-          sql,
-        }),
-    });
+    this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {
       node,
       ha,
@@ -145,74 +123,9 @@ export class SqlServices {
   }
 }
 
-function createSettings(ha: Ha): GucService {
-  const { node, local } = ha;
-  const { config, clock, raft } = node;
-  return createGucService({
-    config,
-    clock,
-    group: () => {
-      const members = node.hasJoined ? raft.status().members : [];
-      return {
-        members: members.length,
-        peers: members.map(({ id, address }) => `${id}:${address}`).join(","),
-        isPrimary: ownOpenEpoch(ha) !== 0,
-      };
-    },
-    cluster: () => node.state(RAFT_TIMING),
-    propose: (change) => node.internal.propose(RAFT_TIMING, change),
-    // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
-    timesFixed: () =>
-      ha.state().mode === "off"
-        ? "with synchronous_mode off, failover is safe by these times: choose another mode first"
-        : null,
-    apply: (
-      {
-        logLevel,
-        heartbeatIntervalMs,
-        electionTimeoutMs,
-        snapshotDistance,
-        batchSize,
-      },
-    ) => {
-      node.logLevel.configure(logLevel);
-      node.electionTimeoutMs = electionTimeoutMs;
-      if (node.hasJoined) {
-        raft.tune({
-          heartbeatIntervalMs,
-          electionTimeoutMs,
-          snapshotDistance,
-          maxAppendEntries: batchSize,
-        });
-      }
-    },
-    readFiles: async () => {
-      const rows =
-        await local?.instance.query<{ name: string; setting: string | null }>(
-          USERS_GUC_QUERY,
-        ) ?? [];
-      return new Map(
-        rows.map((
-          { name, setting },
-        ) => [name.slice("pgraft.".length), setting ?? ""]),
-      );
-    },
-    writeFiles: async (settings) =>
-      await local?.instance.setPlaceholders(settings) ?? false,
-    isBusy: () => ["sealing", "granted"].includes(ha.state().phase.kind),
-  });
-}
-
-/** The epoch in which this node is the open primary; 0 while it is not. */
-function ownOpenEpoch(ha: Ha): number {
-  return currentPrimary(ha.state())?.id === ha.node.id
-    ? openEpochOf(ha.node.machine)
-    : 0;
-}
-
 function tcpOf(
   { config, credentials }: LocalNode,
-): Parameters<typeof startBridge>[0]["tcp"] {
+): BridgeOptions["tcp"] {
   const { listen } = config.bridge;
   if (!listen) return null;
   const { tokens } = credentials;

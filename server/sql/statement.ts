@@ -288,11 +288,6 @@ export function requireText(bytes: Uint8Array, what: string): string {
   );
 }
 
-/** Like {@linkcode requireText}, for a byte string. */
-export function requireByteStringText(bytes: string, what: string): string {
-  return requireText(byteStringToBytes(bytes), what);
-}
-
 /** Encodes text as a UTF-8 byte string for the key-value store. */
 export function encodeSqlText(text: string): string {
   return bytesToByteString(new TextEncoder().encode(text));

@@ -7,7 +7,7 @@ import {
 } from "../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
-import { BRIDGE_OPERATIONS } from "./functions.ts";
+import { BRIDGE_OPERATIONS } from "./execute_statement.ts";
 import { type BridgeArgument, toSqlError } from "./statement.ts";
 
 /** What a node says of itself before it takes part; null where that is more than one value. */

@@ -2,8 +2,7 @@ import { basename } from "node:path";
 import * as v from "valibot";
 import { messageOf, pollUntil, systemClock } from "../../../base/mod.ts";
 import { runCommand } from "../../../pg/instance/mod.ts";
-import { nodeAccount } from "../../members/drop_root.ts";
-import type { ValidConfig } from "../../members/host_checks.ts";
+import { nodeAccount, type ValidConfig } from "../../members/host_checks.ts";
 import type { LoadConfigResult } from "../../platform/config/load.ts";
 import { becomeUser } from "../../platform/os/user.ts";
 

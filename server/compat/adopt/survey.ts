@@ -16,8 +16,7 @@ import {
   refuseSyncRace,
   validatePostgresSettings,
 } from "../../ha/local_postgres.ts";
-import { nodeAccount } from "../../members/drop_root.ts";
-import { checkPortsAvailable } from "../../members/host_checks.ts";
+import { checkPortsAvailable, nodeAccount } from "../../members/host_checks.ts";
 import { INIT_FILES, prepareDataDirectory } from "../../members/init.ts";
 import { withoutUnmadeTls } from "../../members/secret.ts";
 import { loadConfiguration } from "../../platform/config/load.ts";

@@ -659,3 +659,12 @@ export const DISK_BUCKETS_SECONDS: readonly number[] = [
   2,
   8,
 ];
+
+/** Describes a gauge that is read from a source. */
+export function gaugeOf<S>(
+  name: string,
+  help: string,
+  read: CollectedMetric<S>["read"],
+): CollectedMetric<S> {
+  return { type: "gauge", name, help, read };
+}

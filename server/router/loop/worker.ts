@@ -10,6 +10,7 @@ import {
   resetPriority,
   shareFiles,
 } from "../../../base/mod.ts";
+import { THREAD_NAME } from "../../platform/os/thread_module.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
 import {
   adoptCancel,

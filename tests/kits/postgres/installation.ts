@@ -1,7 +1,7 @@
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
-import { installExtensionFiles } from "../../../server/sql/extension.ts";
+import { writeExtensionFiles } from "../../../server/sql/extension.ts";
 
 /** Options for {@linkcode makeInstallation}. */
 export interface InstallationOptions {
@@ -50,7 +50,7 @@ export async function makeInstallation(
   linkEntries(extensions, own(extensions), (name) => name.startsWith("pgraft"));
   linkEntries(libraries, own(libraries), () => false);
   if (extension) {
-    const result = await installExtensionFiles(own(share));
+    const result = await writeExtensionFiles(`${own(share)}/extension`);
     if (result.kind === "not_writable") throw new Error(result.why);
   }
   return own(bin);

@@ -4,7 +4,7 @@ import {
   type S3Credentials,
   signAwsRequest,
   xmlTexts,
-} from "../../../server/backup/s3_request.ts";
+} from "../../../server/backup/s3_target.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
 import { type S3Proxy, startS3Proxy } from "./proxy.ts";

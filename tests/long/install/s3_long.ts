@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import type {
-  S3Credentials,
-  S3StoreOptions,
-} from "../../../server/backup/s3_request.ts";
-import { createS3Store } from "../../../server/backup/s3_target.ts";
+import {
+  createS3Store,
+  type S3Credentials,
+  type S3StoreOptions,
+} from "../../../server/backup/s3_target.ts";
 import {
   isS3ServerInstalled,
   type S3Server,

@@ -10,10 +10,10 @@ import {
   INIT_FILES,
 } from "../../../../server/members/init.ts";
 import {
+  type AdmissionRequest,
   encryptJoinMessage,
   parseJoinToken,
 } from "../../../../server/members/join_token.ts";
-import type { AdmissionRequest } from "../../../../server/members/schemas.ts";
 import { Node } from "../../../../server/node.ts";
 import { freePort } from "../../base/ports.ts";
 

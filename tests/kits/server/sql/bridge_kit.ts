@@ -8,7 +8,7 @@ export async function contextBeforeBootstrap(): Promise<BridgeContext> {
   local.waitingFor = "Waiting for node 2 to found the cluster";
   return {
     ...sql.context,
-    settings: { ...sql.settings, views: () => [] },
+    settings: Object.assign(sql.settings, { views: () => [] }),
     measure: () => Promise.resolve(local.metrics.registry),
     stopNode: () => {},
   };

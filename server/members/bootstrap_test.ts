@@ -5,7 +5,7 @@ import {
   type BootstrapResponse,
   decideRaftBootstrap,
   type Founder,
-} from "./bootstrap_decision.ts";
+} from "./bootstrap.ts";
 
 const CLUSTER = "c";
 const founder = (id: number, incarnation = id * 11): Founder => ({

@@ -7,7 +7,7 @@ const ROOT = new URL("../../../", import.meta.url).pathname;
 /** Becomes another user, who can't get to the program any more, and starts a thread. */
 const PROGRAM = `
 import { becomeUser } from "./server/platform/os/user.ts";
-import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server/router/loop/thread_module.ts";
+import { keepThreadModuleReadable, THREAD_NAME, threadModuleUrl } from "./server/platform/os/thread_module.ts";
 const find = keepThreadModuleReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();
