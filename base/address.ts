@@ -1,7 +1,8 @@
 import { isIPv4, isIPv6 } from "node:net";
 
 const MAX_HOST_LENGTH = 253;
-const V6_WORDS = 8;
+const V6_HEX_DIGITS = 32;
+const V4_MAPPED_PREFIX = "00000000000000000000ffff";
 
 /** A TCP address. */
 export interface HostPort {
@@ -12,22 +13,12 @@ export interface HostPort {
 }
 
 function parseIpv6(host: string): string | null {
-  const url = `http://[${host}]/`;
-  return URL.canParse(url) ? new URL(url).hostname.slice(1, -1) : null;
-}
-
-function isIpv4(host: string): boolean {
-  const parts = host.split(".");
-  return parts.length === 4 &&
-    parts.every((part) =>
-      /^(0|[1-9]\d{0,2})$/.test(part) && Number(part) <= 255
-    );
+  return URL.parse(`http://[${host}]/`)?.hostname.slice(1, -1) ?? null;
 }
 
 /**
  * Parses a host: a name, an IPv4 address, or an IPv6 address with or without brackets.
  *
- * @param text The text to parse.
  * @returns The host as in {@linkcode HostPort}, or null if it is invalid.
  */
 export function parseHost(text: string): string | null {
@@ -35,23 +26,11 @@ export function parseHost(text: string): string | null {
     return parseIpv6(text.slice(1, -1));
   }
   if (text.includes(":")) return parseIpv6(text);
-  if (/^[\d.]+$/.test(text)) return isIpv4(text) ? text : null;
+  if (/^[\d.]+$/.test(text)) return isIPv4(text) ? text : null;
   const isName = /^[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?$/.test(text);
   return isName && text.length <= MAX_HOST_LENGTH && !text.includes("..")
     ? text.toLowerCase()
     : null;
-}
-
-/**
- * Parses a port.
- *
- * @param text The text to parse.
- * @returns 1 to 65535, or null if the port is invalid.
- */
-function parsePort(text: string): number | null {
-  if (!/^\d{1,5}$/.test(text)) return null;
-  const port = Number(text);
-  return port >= 1 && port <= 65535 ? port : null;
 }
 
 /**
@@ -84,16 +63,17 @@ export function parseHostPort(text: string): HostPort | null {
  */
 export function splitHostPort(text: string): HostPort | null {
   // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
-  const match = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d+)$/i.exec(text);
-  const host = match?.[1] ?? match?.[2];
-  const port = parsePort(match?.[3] ?? "");
-  return host === undefined || port === null ? null : { host, port };
+  const [, ipv6, name, digits] =
+    /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(text) ?? [];
+  const [host, port] = [ipv6 ?? name, Number(digits)];
+  return host !== undefined && port >= 1 && port <= 65535
+    ? { host, port }
+    : null;
 }
 
 /**
  * Formats an address.
  *
- * @param address The address.
  * @returns `host:port`, with an IPv6 address in brackets.
  */
 export function formatHostPort(address: HostPort): string {
@@ -113,7 +93,7 @@ export function isLoopback(host: string): boolean {
   if (host === "127.0.0.1") return true;
   const plain = host.startsWith("::ffff:") ? host.slice(7) : host;
   return host === "localhost" || host === "::1" ||
-    (plain.startsWith("127.") && isIpv4(plain));
+    (plain.startsWith("127.") && isIPv4(plain));
 }
 
 /**
@@ -143,13 +123,15 @@ export function isUnspecified(host: string): boolean {
  */
 export function ipBytes(host: string): Uint8Array | null {
   if (isIPv4(host)) return Uint8Array.from(host.split(".").map(Number));
-  if (!isIPv6(host)) return null;
-  const bytes = new Uint8Array(2 * V6_WORDS);
-  const view = new DataView(bytes.buffer);
-  for (const [at, word] of wordsOf(host).entries()) {
-    view.setUint16(2 * at, word);
-  }
-  return bytes;
+  // The short form has no dotted IPv4 tail.
+  const short = isIPv6(host) && parseIpv6(host.replace(/%.*$/, ""));
+  if (!short) return null;
+  const [head = "", tail = ""] = short.split("::").map((half) =>
+    half.replace(/(\w+):?/g, (_all, word) => word.padStart(4, "0"))
+  );
+  return Uint8Array.fromHex(
+    head.padEnd(V6_HEX_DIGITS - tail.length, "0") + tail,
+  );
 }
 
 /**
@@ -168,33 +150,8 @@ export function ipBytes(host: string): Uint8Array | null {
  */
 export function ipText(bytes: Uint8Array): string {
   if (bytes.length === 4) return bytes.join(".");
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-  const words = Array.from(
-    { length: V6_WORDS },
-    (_, at) => view.getUint16(2 * at),
-  );
-  const isMapped = words.slice(0, 5).every((word) => word === 0) &&
-    words[5] === 0xffff;
-  return isMapped
-    ? bytes.subarray(12).join(".")
-    : words.map((word) => word.toString(16)).join(":");
-}
-
-/** Expands an IPv6 address, which may contain `::`, to its eight 16-bit groups. */
-function wordsOf(host: string): number[] {
-  const plain = host.replace(/%.*$/, "").replace(
-    /(\d+)\.(\d+)\.(\d+)\.(\d+)$/,
-    (_all, a, b, c, d) =>
-      `${(a * 256 + Number(b)).toString(16)}:${
-        (c * 256 + Number(d)).toString(16)
-      }`,
-  );
-  const [head = "", tail] = plain.split("::");
-  const parse = (text: string): number[] =>
-    text === "" ? [] : text.split(":").map((word) => parseInt(word, 16));
-  const first = parse(head);
-  if (tail === undefined) return first;
-  const last = parse(tail);
-  const zeros = Array<number>(V6_WORDS - first.length - last.length).fill(0);
-  return [...first, ...zeros, ...last];
+  const hex = bytes.toHex();
+  if (hex.startsWith(V4_MAPPED_PREFIX)) return bytes.subarray(12).join(".");
+  return hex.replace(/.{4}/g, (word) => `:${parseInt(word, 16).toString(16)}`)
+    .slice(1);
 }

@@ -145,8 +145,6 @@ export interface Slab {
  * An array with its own buffer costs more than a microsecond to allocate, however small it is, and again to collect.
  * A subarray costs a tenth of that, but keeps its whole buffer in memory.
  *
- * @returns The allocator.
- *
  * @example Usage
  * ```ts
  * import { createSlab } from "./bytes.ts";
@@ -177,7 +175,6 @@ export function createSlab(): Slab {
 /**
  * Allocates a small, short-lived array from the shared `Buffer` pool.
  *
- * @param sizeBytes Its size.
  * @returns An uninitialized array. The caller must write every byte.
  */
 export function shortLivedBytes(sizeBytes: number): Uint8Array<ArrayBuffer> {

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { Clock } from "./clock.ts";
-import { createDeadlines, type Deadlines } from "./wait.ts";
+import { Deadlines } from "./wait.ts";
 
 const TIMEOUT_MS = 100;
 
@@ -30,7 +30,7 @@ function createBench(): Bench {
       };
     },
   };
-  const deadlines = createDeadlines(clock, TIMEOUT_MS);
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
   const expired: string[] = [];
   return {
     deadlines,
@@ -50,7 +50,7 @@ function createBench(): Bench {
   };
 }
 
-Deno.test("createDeadlines() lets each expire once, at its own time", () => {
+Deno.test("new Deadlines() lets each expire once, at its own time", () => {
   const { begin, pass, expired } = createBench();
   begin("a");
   pass(30);
@@ -65,7 +65,7 @@ Deno.test("createDeadlines() lets each expire once, at its own time", () => {
   assertEquals(expired, ["a", "b"]);
 });
 
-Deno.test("createDeadlines() lets none expire that was met", () => {
+Deno.test("new Deadlines() lets none expire that was met", () => {
   const { begin, pass, expired } = createBench();
   const met = begin("a");
   pass(10);
@@ -75,7 +75,7 @@ Deno.test("createDeadlines() lets none expire that was met", () => {
   assertEquals(expired, ["b"]);
 });
 
-Deno.test("createDeadlines() runs one timer, and none when nothing is open for long", () => {
+Deno.test("new Deadlines() runs one timer, and none when nothing is open for long", () => {
   const { begin, pass, dueMs } = createBench();
   assertEquals(dueMs(), null);
   for (let i = 0; i < 10; i++) begin(`${i}`)();
@@ -86,7 +86,7 @@ Deno.test("createDeadlines() runs one timer, and none when nothing is open for l
   assertEquals(dueMs(), 2 * TIMEOUT_MS);
 });
 
-Deno.test("createDeadlines() lets none expire once stopped, and keeps no timer", () => {
+Deno.test("new Deadlines() lets none expire once stopped, and keeps no timer", () => {
   const { begin, pass, dueMs, deadlines, expired } = createBench();
   begin("a");
   deadlines.stop();

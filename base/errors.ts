@@ -16,7 +16,6 @@ export class InvariantError extends Error {
 /**
  * Asserts an invariant of the program.
  *
- * @param condition The invariant.
  * @param message A sentence fragment that describes the invariant and names the values.
  * @throws {InvariantError} When `condition` is false.
  *
@@ -49,7 +48,7 @@ export function present<T>(value: T | null | undefined, what: string): T {
 }
 
 /** Deno's TLS errors have a message but no code. The first pattern that matches counts. */
-const PATTERNS: readonly (readonly [TlsErrorCode, RegExp])[] = [
+const PATTERNS = [
   ["unknown_issuer", /UnknownIssuer|BadSignature/],
   ["ca_as_server", /CaUsedAsEndEntity/],
   ["expired", /certificate expired|: Expired/],
@@ -65,22 +64,10 @@ const PATTERNS: readonly (readonly [TlsErrorCode, RegExp])[] = [
   ["closed", /close_notify|HandshakeFailure|ProtocolVersion/],
   ["not_tls", /InvalidContentType|corrupt message|InvalidMessage/],
   ["unexpected_tls", /invalid HTTP version parsed/],
-];
+] as const;
 
 /** Why a client's TLS connection failed. */
-export type TlsErrorCode =
-  | "unknown_issuer"
-  | "ca_as_server"
-  | "expired"
-  | "not_yet_valid"
-  | "wrong_name"
-  | "wrong_purpose"
-  | "invalid_certificate"
-  | "client_certificate_required"
-  | "client_certificate_refused"
-  | "closed"
-  | "not_tls"
-  | "unexpected_tls";
+export type TlsErrorCode = typeof PATTERNS[number][0];
 
 /**
  * Classifies a client's TLS error.

@@ -16,22 +16,11 @@ export interface StreamEvent {
   readonly data: string;
 }
 
-/** Options of {@linkcode readEvents}. */
-interface ReadEventsOptions {
-  /**
-   * Cancels the stream and ends the iteration.
-   *
-   * @default {only the server ends the stream}
-   */
-  readonly signal?: AbortSignal;
-}
-
 /**
  * Reads server-sent events, skipping comments and unused fields. Passing a signal to `fetch` is not enough to cancel
  * the stream: Deno 2.9 may ignore that signal after a garbage collection.
  *
  * @param body The body of a `text/event-stream`.
- * @param options The abort signal.
  * @returns The events, until the stream ends.
  * @throws {RangeError} When an event does not end within 64 Mi characters.
  *
@@ -47,43 +36,32 @@ interface ReadEventsOptions {
  */
 export async function* readEvents(
   body: ReadableStream<Uint8Array<ArrayBuffer>>,
-  { signal }: ReadEventsOptions = {},
+  { signal }: { readonly signal?: AbortSignal } = {},
 ): AsyncGenerator<StreamEvent> {
   const reader = body.getReader();
   const leave = (): Promise<void> => reader.cancel().catch(() => {});
   signal?.addEventListener("abort", leave);
   try {
-    if (!signal?.aborted) yield* eventsOf(reader);
+    if (signal?.aborted) return;
+    const decoder = new TextDecoder();
+    let rest = "";
+    while (true) {
+      const { done, value } = await reader.read();
+      if (done) return;
+      // An empty line ends an event, with any style of line ending.
+      const texts = (rest + decoder.decode(value, { stream: true })).split(
+        /\n\n|\r\n\r\n|\r\r/,
+      );
+      rest = texts.pop() ?? "";
+      yield* texts.flatMap((text) => parseEvent(text) ?? []);
+      if (rest.length > MAX_EVENT_CHARACTERS) {
+        throw new RangeError("An event in the stream is too large");
+      }
+    }
   } finally {
     signal?.removeEventListener("abort", leave);
     await leave();
   }
-}
-
-async function* eventsOf(
-  reader: ReadableStreamDefaultReader<Uint8Array<ArrayBuffer>>,
-): AsyncGenerator<StreamEvent> {
-  const decoder = new TextDecoder();
-  let text = "";
-  while (true) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    text += decoder.decode(value, { stream: true });
-    for (let end = endOfEvent(text); end; end = endOfEvent(text)) {
-      const event = parseEvent(text.slice(0, end.at));
-      text = text.slice(end.at + end.length);
-      if (event) yield event;
-    }
-    if (text.length > MAX_EVENT_CHARACTERS) {
-      throw new RangeError("An event in the stream is too large");
-    }
-  }
-}
-
-/** Finds the empty line that ends an event, with any style of line ending. */
-function endOfEvent(text: string): { at: number; length: number } | null {
-  const match = /\n\n|\r\n\r\n|\r\r/.exec(text);
-  return match ? { at: match.index, length: match[0].length } : null;
 }
 
 function parseEvent(text: string): StreamEvent | null {

@@ -10,7 +10,6 @@ const MAX_BRIDGE_FILES = 512;
 /**
  * Awaits a file operation whose path may be missing.
  *
- * @param operation The operation.
  * @returns Its result, or null if there is nothing at the path.
  */
 export async function nullIfMissing<T>(
@@ -57,7 +56,6 @@ export async function syncPath(path: string): Promise<void> {
 /**
  * Reads a text file that may be missing.
  *
- * @param path Its path.
  * @returns The text, or null if the file does not exist.
  */
 export async function readTextFileIfExists(
@@ -99,7 +97,6 @@ export async function readFully(
 /**
  * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
  *
- * @param path Its path.
  * @param content The text or bytes.
  * @param draft The temporary file, in the same directory.
  */
@@ -123,14 +120,6 @@ export async function writePrivateFile(
   await syncPath(dirname(path));
 }
 
-/** How many files each kind of incoming connection may take. */
-interface FileShares {
-  readonly api: number;
-  readonly peers: number;
-  readonly bridge: number;
-  readonly router: number;
-}
-
 /** Returns this process's limit of open files. Deno has raised it to the hard limit. */
 export function openFileLimit(): number {
   try {
@@ -144,15 +133,15 @@ export function openFileLimit(): number {
 }
 
 /** Divides a limit of open files, so that connections can't take those that the node itself needs. */
-export function shareFiles(limit: number): FileShares {
+export function shareFiles(
+  limit: number,
+): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
   const free = Math.max(limit - RESERVED_FILES, limit / 2);
   const share = (part: number, max: number): number =>
     Math.min(Math.floor(free * part), max);
-  const [api, peers, bridge] = [
-    share(1 / 4, MAX_API_FILES),
-    share(1 / 8, MAX_PEER_FILES),
-    share(1 / 8, MAX_BRIDGE_FILES),
-  ];
+  const api = share(1 / 4, MAX_API_FILES);
+  const peers = share(1 / 8, MAX_PEER_FILES);
+  const bridge = share(1 / 8, MAX_BRIDGE_FILES);
   return {
     api,
     peers,

@@ -33,7 +33,6 @@ export function parseLsn(text: string): Lsn | null {
 /**
  * Formats an LSN as PostgreSQL does.
  *
- * @param lsn The position.
  * @returns Its text, such as `16/B374D848`.
  */
 export function formatLsn(lsn: Lsn): string {

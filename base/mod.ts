@@ -6,7 +6,6 @@
  * @module
  */
 export * from "./address.ts";
-export * from "./arguments.ts";
 export * from "./bytes.ts";
 export * from "./clock.ts";
 export * from "./errors.ts";

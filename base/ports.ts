@@ -1,3 +1,4 @@
+import { closeSync, openSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import type { HostPort } from "./address.ts";
 import { messageOf } from "./errors.ts";
@@ -12,8 +13,6 @@ export const HIGHEST_FREE_PORT = 32_767;
 const MAX_TRIES = 1000;
 /** The kernel limits a socket path to 108 bytes, including the terminating zero. */
 const MAX_SOCKET_PATH_BYTES = 107;
-/** The directory with a symlink for each open file descriptor. */
-const OPEN_FILES = "/proc/self/fd";
 
 /** The "bad ports" of the Fetch standard: those of old protocols that a request could be smuggled into. */
 const BLOCKED_PORTS: ReadonlySet<number> = new Set(
@@ -30,7 +29,6 @@ const BLOCKED_PORTS: ReadonlySet<number> = new Set(
 /**
  * Checks whether `fetch` refuses to connect to a port.
  *
- * @param port The port.
  * @returns True if the port is blocked. Browsers block the same ports.
  */
 export function isBlockedPort(port: number): boolean {
@@ -59,19 +57,12 @@ export function freePorts(
   { random = systemRandom(), isTaken = () => false }: FreePortsOptions = {},
 ): number[] {
   const span = HIGHEST_FREE_PORT - LOWEST_FREE_PORT + 1;
-  const listeners: Deno.Listener[] = [];
+  using listeners = new DisposableStack();
   const ports: number[] = [];
-  try {
-    for (let tries = 0; tries < MAX_TRIES && ports.length < count; tries++) {
-      const port = LOWEST_FREE_PORT + randomBelow(random, span);
-      if (isBlockedPort(port) || isTaken(port)) continue;
-      const listener = listenIfFree(port);
-      if (listener === null) continue;
-      listeners.push(listener);
-      ports.push(port);
-    }
-  } finally {
-    for (const listener of listeners) listener.close();
+  for (let tries = 0; tries < MAX_TRIES && ports.length < count; tries++) {
+    const port = LOWEST_FREE_PORT + randomBelow(random, span);
+    if (isBlockedPort(port) || isTaken(port)) continue;
+    if (listeners.use(listenIfFree(port))) ports.push(port);
   }
   if (ports.length === count) return ports;
   throw new Error(
@@ -104,9 +95,7 @@ export type PortState =
 /**
  * Opens a TCP connection.
  *
- * @param address The server's address.
  * @param signal Aborts the attempt.
- * @returns The connection.
  */
 export async function connectTo(
   address: HostPort,
@@ -173,26 +162,9 @@ export function openSocketPath(path: string): SocketPath {
   if (new TextEncoder().encode(path).length <= MAX_SOCKET_PATH_BYTES) {
     return { path, [Symbol.dispose]: () => {} };
   }
-  const directory = Deno.realPathSync(dirname(path));
-  const held = Deno.openSync(directory, { read: true });
-  for (const { name } of Deno.readDirSync(OPEN_FILES)) {
-    if (targetOf(`${OPEN_FILES}/${name}`) !== directory) continue;
-    return {
-      path: `${OPEN_FILES}/${name}/${basename(path)}`,
-      [Symbol.dispose]: () => held.close(),
-    };
-  }
-  held.close();
-  throw new Error(
-    `The socket ${path} has a path of more than ${MAX_SOCKET_PATH_BYTES} bytes: choose a shorter one`,
-  );
-}
-
-/** Returns null for a closed descriptor, such as the one that was used to list the directory. */
-function targetOf(link: string): string | null {
-  try {
-    return Deno.readLinkSync(link);
-  } catch {
-    return null;
-  }
+  const fd = openSync(dirname(path), "r");
+  return {
+    path: `/proc/self/fd/${fd}/${basename(path)}`,
+    [Symbol.dispose]: () => closeSync(fd),
+  };
 }

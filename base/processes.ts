@@ -70,12 +70,7 @@ interface ProcessStat {
   readonly startTime: string;
 }
 
-/**
- * Parses /proc/PID/stat.
- *
- * @param text The file's text.
- * @returns The fields.
- */
+/** Parses /proc/PID/stat. */
 export function parseProcessStat(text: string): ProcessStat {
   // The command name is in parentheses and may contain any character, so count from the last ")".
   const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
@@ -93,7 +88,6 @@ export function parseProcessStat(text: string): ProcessStat {
 /**
  * Reads /proc/PID/stat.
  *
- * @param pid The process.
  * @returns The fields, or null if there is no such process.
  */
 export function readProcessStat(pid: number): ProcessStat | null {
@@ -135,8 +129,6 @@ export interface CommandLine {
  * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread
  * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
  *
- * @param program The program.
- * @param args Its arguments.
  * @returns The command line to run instead.
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
@@ -170,10 +162,12 @@ const SYMBOLS = {
   access: { parameters: ["buffer", "i32"], result: "i32" },
 } as const;
 
-type LibcSymbols = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
-
-function withLibc<T>(run: (call: LibcSymbols) => T): T {
-  const library = Deno.dlopen("libc.so.6", SYMBOLS);
+/** Opens the C library for the duration of `run`. */
+export function withLibc<S extends Deno.ForeignLibraryInterface, T>(
+  symbols: S,
+  run: (call: Deno.DynamicLibrary<S>["symbols"]) => T,
+): T {
+  const library = Deno.dlopen("libc.so.6", symbols);
   try {
     return run(library.symbols);
   } finally {
@@ -193,7 +187,7 @@ function textAt(view: Deno.UnsafePointerView, offset: number): string {
  * @returns The user; null when there is none.
  */
 export function findAccount(who: string | number): OsAccount | null {
-  return withLibc((call) => {
+  return withLibc(SYMBOLS, (call) => {
     const found = typeof who === "string"
       ? call.getpwnam(new TextEncoder().encode(`${who}\0`))
       : call.getpwuid(who);
@@ -211,11 +205,10 @@ export function findAccount(who: string | number): OsAccount | null {
 /**
  * Looks up a group in /etc/group or a directory service.
  *
- * @param name The group name.
  * @returns The gid, or null if there is no such group.
  */
 export function findGroup(name: string): number | null {
-  return withLibc((call) => {
+  return withLibc(SYMBOLS, (call) => {
     const found = call.getgrnam(new TextEncoder().encode(`${name}\0`));
     return found === null
       ? null
@@ -229,7 +222,7 @@ export function currentUserAndGroup(): {
   readonly group: string;
 } {
   const [uid, gid] = [Deno.uid() ?? 0, Deno.gid() ?? 0];
-  const group = withLibc((call) => {
+  const group = withLibc(SYMBOLS, (call) => {
     const found = call.getgrgid(gid);
     return found === null
       ? String(gid)
@@ -244,7 +237,7 @@ export function currentUserAndGroup(): {
  */
 export function canChange(directory: string): boolean {
   const path = new TextEncoder().encode(`${directory}\0`);
-  return withLibc((call) => call.access(path, WRITE_AND_ENTER) === 0);
+  return withLibc(SYMBOLS, (call) => call.access(path, WRITE_AND_ENTER) === 0);
 }
 
 /**

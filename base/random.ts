@@ -26,9 +26,6 @@ export function nextRandom(random: RandomState): number {
 /**
  * Creates a deterministic random source from a seed.
  *
- * @param seed Any whole number.
- * @returns The source.
- *
  * @example Usage
  * ```ts
  * import { seededRandom } from "./random.ts";
@@ -61,7 +58,6 @@ export function systemRandom(): Random {
 /**
  * Draws a whole number.
  *
- * @param random The source.
  * @param below The exclusive upper bound.
  * @returns A whole number from 0 to `below - 1`.
  */
@@ -69,12 +65,7 @@ export function randomBelow(random: Random, below: number): number {
   return Math.floor(random.next() * below);
 }
 
-/**
- * Draws an identity of 48 random bits, never 0.
- *
- * @param random The source.
- * @returns The identity.
- */
+/** Draws an identity of 48 random bits, never 0. */
 export function randomIdentity(random: Random): number {
   const high = randomBelow(random, 0x1000000);
   const low = randomBelow(random, 0x1000000);

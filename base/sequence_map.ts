@@ -17,9 +17,6 @@ export interface SequenceMap<T extends object> {
   [Symbol.iterator](): IterableIterator<[number, T]>;
 }
 
-/** A ring buffer. The slot of a value is its key modulo the capacity. */
-type Slots<T> = (T | undefined)[];
-
 /**
  * Creates a map keyed by sequence numbers.
  *
@@ -41,6 +38,7 @@ type Slots<T> = (T | undefined)[];
  * ```
  */
 export function createSequenceMap<T extends object>(): SequenceMap<T> {
+  // The slot of a value is its key modulo the capacity.
   let slots = makeSlots<T>(INITIAL_CAPACITY);
   let size = 0;
   // All keys are in the range [first, end).
@@ -79,7 +77,11 @@ export function createSequenceMap<T extends object>(): SequenceMap<T> {
       const from = size === 0 ? number : Math.min(first, number);
       const to = size === 0 ? number + 1 : Math.max(end, number + 1);
       if (to - from > slots.length) {
-        slots = growSlots(slots, first, end, to - from);
+        const former = slots;
+        slots = makeSlots(2 ** Math.ceil(Math.log2(to - from)));
+        for (let one = first; one < end; one++) {
+          slots[one % slots.length] = former[one % former.length];
+        }
       }
       first = from;
       end = to;
@@ -106,22 +108,6 @@ export function createSequenceMap<T extends object>(): SequenceMap<T> {
   };
 }
 
-/** Copies the entries into a larger ring buffer. */
-function growSlots<T>(
-  former: Slots<T>,
-  first: number,
-  end: number,
-  capacity: number,
-): Slots<T> {
-  let newCapacity = former.length;
-  while (newCapacity < capacity) newCapacity *= 2;
-  const slots = makeSlots<T>(newCapacity);
-  for (let number = first; number < end; number++) {
-    slots[number % newCapacity] = former[number % former.length];
-  }
-  return slots;
-}
-
-function makeSlots<T>(capacity: number): Slots<T> {
-  return new Array<T | undefined>(capacity).fill(undefined);
+function makeSlots<T>(capacity: number): (T | undefined)[] {
+  return new Array(capacity).fill(undefined);
 }

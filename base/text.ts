@@ -21,7 +21,6 @@ export function commandWord(text: string): string {
  * Counts the single-character changes between two words; two neighbours swapped count as one.
  *
  * @param a One word.
- * @param b The other.
  * @returns The number of insertions, deletions, replacements and swaps.
  */
 export function editDistance(a: string, b: string): number {
@@ -50,7 +49,6 @@ export function editDistance(a: string, b: string): number {
 /**
  * Returns how much a known word may differ from a mistyped word and still be suggested.
  *
- * @param word The mistyped word.
  * @returns The greatest edit distance.
  */
 export function maxSuggestionDistance(word: string): number {
@@ -60,7 +58,6 @@ export function maxSuggestionDistance(word: string): number {
 /**
  * Finds the known word that a mistyped one was probably meant to be.
  *
- * @param word The mistyped word.
  * @param known The candidates. In a tie the first wins.
  * @returns The nearest, or null when none is near enough.
  *

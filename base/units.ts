@@ -1,46 +1,42 @@
+/** In ascending order. */
 const BYTE_UNITS: ReadonlyMap<string, number> = new Map([
-  ["", 1],
-  ["b", 1],
-  ["kb", 1024],
-  ["mb", 1024 ** 2],
-  ["gb", 1024 ** 3],
-  ["tb", 1024 ** 4],
+  ["kB", 1024],
+  ["MB", 1024 ** 2],
+  ["GB", 1024 ** 3],
+  ["TB", 1024 ** 4],
 ]);
 
 /** A unit in which a duration may be written. */
 export type DurationUnit = "ms" | "s" | "min" | "h" | "d";
 
-const DURATION_UNITS_MS: Readonly<Record<DurationUnit, number>> = {
-  ms: 1,
-  s: 1000,
-  min: 60_000,
-  h: 3_600_000,
-  d: 86_400_000,
-};
-
-/** Options of {@linkcode parseDurationMs}. */
-interface ParseDurationOptions {
-  /**
-   * The unit of a number without a suffix.
-   *
-   * @default {"ms"}
-   */
-  readonly unit?: DurationUnit;
-}
-
-function splitQuantity(text: string): { count: number; unit: string } | null {
-  const match = /^(\d{1,15}(?:\.\d{1,6})?)\s*([A-Za-z]*)$/.exec(text.trim());
-  if (match === null) return null;
-  return { count: Number(match[1]), unit: match[2] ?? "" };
-}
+const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([
+  ["ms", 1],
+  ["s", 1000],
+  ["min", 60_000],
+  ["h", 3_600_000],
+  ["d", 86_400_000],
+]);
 
 /** A fraction is accepted only if the result is an integer (`1.5kB`). */
-function wholeOrNull(value: number): number | null {
+function parseQuantity(
+  text: string,
+  factorOf: (unit: string) => number | undefined,
+): number | null {
+  const [, count, unit = ""] =
+    /^(\d{1,15}(?:\.\d{1,6})?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
+  const value = Number(count) * (factorOf(unit) ?? NaN);
   return Number.isSafeInteger(value) ? value : null;
 }
 
-function isDurationUnit(unit: string): unit is DurationUnit {
-  return Object.hasOwn(DURATION_UNITS_MS, unit);
+/** Uses the largest unit that gives an integer; null if there is none. */
+function formatQuantity(
+  value: number,
+  units: ReadonlyMap<string, number>,
+): string | null {
+  const found = [...units].findLast(([, factor]) =>
+    value >= factor && value % factor === 0
+  );
+  return found ? `${value / found[1]}${found[0]}` : null;
 }
 
 /**
@@ -57,33 +53,28 @@ function isDurationUnit(unit: string): unit is DurationUnit {
  * ```
  */
 export function parseByteSize(text: string): number | null {
-  const quantity = splitQuantity(text);
-  if (quantity === null) return null;
-  const factor = BYTE_UNITS.get(quantity.unit.toLowerCase());
-  return factor === undefined ? null : wholeOrNull(quantity.count * factor);
+  return parseQuantity(
+    text.toLowerCase(),
+    (unit) =>
+      unit === "" || unit === "b"
+        ? 1
+        : [...BYTE_UNITS].find(([name]) => name.toLowerCase() === unit)?.[1],
+  );
 }
 
 /**
  * Formats a size in the largest unit that gives an integer.
  *
- * @param bytes The size.
  * @returns Text that {@linkcode parseByteSize} reads back as the same size.
  */
 export function formatByteSize(bytes: number): string {
-  for (const unit of ["TB", "GB", "MB", "kB"]) {
-    const factor = BYTE_UNITS.get(unit.toLowerCase()) ?? 1;
-    if (bytes >= factor && bytes % factor === 0) {
-      return `${bytes / factor}${unit}`;
-    }
-  }
-  return String(bytes);
+  return formatQuantity(bytes, BYTE_UNITS) ?? String(bytes);
 }
 
 /**
  * Parses a duration in PostgreSQL's units: ms, s, min, h and d, in lower case.
  *
  * @param text For example `500ms`, `5s` or `1min`.
- * @param options The default unit.
  * @returns The milliseconds, or null if the text is invalid or not a whole number of milliseconds.
  *
  * @example Usage
@@ -96,43 +87,32 @@ export function formatByteSize(bytes: number): string {
  */
 export function parseDurationMs(
   text: string,
-  options: ParseDurationOptions = {},
+  { unit = "ms" }: { readonly unit?: DurationUnit } = {},
 ): number | null {
-  const quantity = splitQuantity(text);
-  if (quantity === null) return null;
-  const unit = quantity.unit === "" ? options.unit ?? "ms" : quantity.unit;
-  if (!isDurationUnit(unit)) return null;
-  return wholeOrNull(quantity.count * DURATION_UNITS_MS[unit]);
+  return parseQuantity(
+    text,
+    (written) => DURATION_UNITS_MS.get(written || unit),
+  );
 }
 
 /**
  * Formats a duration in the largest unit that gives an integer.
  *
- * @param durationMs The duration.
  * @returns Text that {@linkcode parseDurationMs} reads back as the same duration.
  */
 export function formatDuration(durationMs: number): string {
-  for (const unit of ["d", "h", "min", "s"] as const) {
-    const factor = DURATION_UNITS_MS[unit];
-    if (durationMs >= factor && durationMs % factor === 0) {
-      return `${durationMs / factor}${unit}`;
-    }
-  }
-  return `${durationMs}ms`;
+  return formatQuantity(durationMs, DURATION_UNITS_MS) ?? `${durationMs}ms`;
 }
-
-const ROUNDED_UNITS = ["kB", "MB", "GB", "TB"] as const;
 
 /**
  * Formats a size with a rounded unit.
  *
- * @param bytes The size.
  * @returns `512 B`, `1.5 MB`.
  */
 export function formatRoundedBytes(bytes: number): string {
   let amount = bytes;
   let unit = "B";
-  for (const next of ROUNDED_UNITS) {
+  for (const next of BYTE_UNITS.keys()) {
     if (amount < 1024) break;
     amount /= 1024;
     unit = next;

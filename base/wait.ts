@@ -1,4 +1,5 @@
 import type { Clock, Timer } from "./clock.ts";
+import { createSequenceMap } from "./sequence_map.ts";
 
 /** A timer may run a fraction of a millisecond early. */
 const EARLY_MS = 1;
@@ -15,7 +16,6 @@ export interface WaitLimits {
  * Waits until a condition holds. The condition is checked at once, and again after each change.
  *
  * @param onChange Subscribes to changes, and returns a function that unsubscribes.
- * @param holds The condition.
  * @param limits How long to wait.
  * @returns Whether the condition held in time.
  */
@@ -81,7 +81,6 @@ export async function withTimeout<T>(
 /**
  * Runs an operation with a signal that aborts at a deadline or when the owner stops.
  *
- * @param clock The time source.
  * @param timeoutMs How long the operation may take.
  * @param parent Aborted when the owner stops.
  * @param run The operation; it must honour the signal.
@@ -112,7 +111,6 @@ export async function withDeadline<T>(
 /**
  * Waits for a time.
  *
- * @param clock The time source.
  * @param delayMs How long to wait.
  * @param signal Ends the wait at once, without an error.
  */
@@ -154,11 +152,7 @@ export interface Waker {
   isSleeping(): boolean;
 }
 
-/**
- * Creates a waker.
- *
- * @param clock The time source.
- */
+/** Creates a waker. */
 export function createWaker(clock: Clock): Waker {
   let isWoken = false;
   let endSleep: (() => void) | null = null;
@@ -212,8 +206,6 @@ export function backoffMs(
  * Waking an idle process costs more than most periodic tasks do. So every task runs at multiples of its period, and
  * tasks whose periods divide each other share a wake-up.
  *
- * @param nowMs The time.
- * @param periodMs The period.
  * @returns A positive delay of at most one period plus `EARLY_MS`.
  *
  * @example Usage
@@ -232,7 +224,6 @@ export function delayToNextTick(nowMs: number, periodMs: number): number {
 /**
  * Calls a function periodically until the timer is cancelled.
  *
- * @param clock The time source.
  * @param periodMs The period. The first call is at its next multiple.
  * @param run The function to call.
  */
@@ -263,11 +254,7 @@ export interface Tasks {
   settled(): Promise<void>;
 }
 
-/**
- * Creates an empty task set.
- *
- * @returns The set.
- */
+/** Creates an empty task set. */
 export function createTasks(): Tasks {
   const running = new Set<Promise<void>>();
   return {
@@ -347,119 +334,66 @@ export function* numbersBetween(first: number, end: number): Generator<number> {
   for (let number = first; number < end; number++) yield number;
 }
 
-/** The deadline of one operation, created by {@linkcode Deadlines}. */
-interface Deadline {
-  /** Marks the operation as finished, so that the deadline does not expire. */
-  met(): void;
-}
-
-/** Deadlines that have the same timeout and share one timer. */
-export interface Deadlines {
-  readonly timeoutMs: number;
-  /** Starts a deadline. `expire` is called once, unless the deadline is met first. */
-  begin(expire: () => void): Deadline;
-  /** Cancels the timer and all pending deadlines. */
-  stop(): void;
-}
-
 /**
- * Creates a queue of deadlines that are cheap to start and to meet.
+ * Deadlines that have the same timeout and share one timer.
  *
  * Setting and clearing a timer for each request takes a tenth of the request's time. Here one timer fires at the
- * oldest deadline, met or not, and expires those that are overdue.
- *
- * @param clock The time source.
- * @param timeoutMs The timeout of each deadline.
- * @returns An empty queue.
- *
- * @example Usage
- * ```ts no-assert
- * import { createDeadlines } from "./wait.ts";
- * import { systemClock } from "./clock.ts";
- *
- * const deadlines = createDeadlines(systemClock(), 1000);
- * const deadline = deadlines.begin(() => console.log("too late"));
- * deadline.met();
- * deadlines.stop();
- * ```
+ * oldest deadline, met or not, and expires those that are overdue. No timer runs while there is no use.
  */
-export function createDeadlines(clock: Clock, timeoutMs: number): Deadlines {
-  const ring = createRing();
-  let timer: Timer | null = null;
-  let stopped = false;
+export class Deadlines {
+  readonly timeoutMs: number;
+  readonly #clock: Clock;
+  /** In order of expiry. */
+  readonly #pending = createSequenceMap<
+    { readonly endsAtMs: number; readonly expire: () => void }
+  >();
+  #next = 0;
+  #timer: Timer | null = null;
+  #isStopped = false;
 
-  function look(): void {
-    timer = null;
-    const nowMs = clock.nowMs();
-    for (let oldest = ring.after; oldest.open !== null; oldest = ring.after) {
-      const leftMs = oldest.open.endsAtMs - nowMs;
-      if (leftMs > 0) {
-        timer = clock.after(Math.ceil(leftMs), look);
-        return;
-      }
-      const { expire } = oldest.open;
-      unlink(oldest);
-      expire();
-    }
+  constructor(clock: Clock, timeoutMs: number) {
+    this.#clock = clock;
+    this.timeoutMs = timeoutMs;
   }
 
-  return {
-    timeoutMs,
-    begin(expire): Deadline {
-      if (stopped) return { met: () => {} };
-      const link = appendLink(ring, {
-        endsAtMs: clock.nowMs() + timeoutMs,
+  /** Starts a deadline. `expire` is called once, unless `met` is called first. */
+  begin(expire: () => void): { readonly met: () => void } {
+    const number = this.#next++;
+    if (!this.#isStopped) {
+      this.#pending.set(number, {
+        endsAtMs: this.#clock.nowMs() + this.timeoutMs,
         expire,
       });
-      timer ??= clock.after(timeoutMs, look);
-      return { met: () => unlink(link) };
-    },
-    stop(): void {
-      stopped = true;
-      timer?.cancel();
-      timer = null;
-      while (ring.after.open !== null) unlink(ring.after);
-    },
-  };
-}
+      this.#timer ??= this.#clock.after(
+        this.timeoutMs,
+        () => this.#expireOverdue(),
+      );
+    }
+    return { met: () => this.#pending.delete(number) };
+  }
 
-/** A deadline that is not met yet. */
-interface PendingDeadline {
-  readonly endsAtMs: number;
-  readonly expire: () => void;
-}
+  /** Cancels the timer and all pending deadlines. */
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    this.#pending.dropBelow(this.#next);
+  }
 
-/**
- * Pending deadlines form a circular list with one sentinel link, in order of expiry. A `Set` would have the garbage
- * collection cost that {@linkcode createSequenceMap} describes for maps.
- */
-interface Link {
-  open: PendingDeadline | null;
-  before: Link;
-  after: Link;
-}
-
-function createRing(): Link {
-  const ring = { open: null } as Link;
-  ring.before = ring;
-  ring.after = ring;
-  return ring;
-}
-
-function appendLink(ring: Link, open: PendingDeadline): Link {
-  const link: Link = { open, before: ring.before, after: ring };
-  ring.before.after = link;
-  ring.before = link;
-  return link;
-}
-
-/** Removes a link and clears its pointers, so that a removed link does not keep its successors in memory. */
-function unlink(link: Link): void {
-  link.before.after = link.after;
-  link.after.before = link.before;
-  link.before = link;
-  link.after = link;
-  link.open = null;
+  #expireOverdue(): void {
+    const nowMs = this.#clock.nowMs();
+    for (const [number, { endsAtMs, expire }] of this.#pending) {
+      if (endsAtMs > nowMs) {
+        this.#timer = this.#clock.after(
+          Math.ceil(endsAtMs - nowMs),
+          () => this.#expireOverdue(),
+        );
+        return;
+      }
+      this.#pending.delete(number);
+      expire();
+    }
+    this.#timer = null;
+  }
 }
 
 /** Runs delayed tasks one at a time, and none after `stop()`. A task must not reject. */

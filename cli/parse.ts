@@ -1,10 +1,8 @@
+import { didYouMean, findNearestWord, messageOf } from "../base/mod.ts";
 import {
-  didYouMean,
-  findNearestWord,
   formatArgument,
-  messageOf,
   splitArguments,
-} from "../base/mod.ts";
+} from "../server/platform/config/arguments.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 import {
   type ArgumentTable,

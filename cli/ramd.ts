@@ -1,10 +1,8 @@
 import {
-  formatArgument,
   messageOf,
   openSocketPath,
   pollUntil,
   readCommandLine,
-  splitArguments,
   systemClock,
   writeAll,
 } from "../base/mod.ts";
@@ -14,6 +12,10 @@ import {
   mergeImported,
   parseRamFile,
 } from "../server/compat/import.ts";
+import {
+  formatArgument,
+  splitArguments,
+} from "../server/platform/config/arguments.ts";
 import {
   type LoadConfigResult,
   loadConfiguration,

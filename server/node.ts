@@ -43,18 +43,14 @@ import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import {
   type ApiServer,
+  openapiRoute,
   serveApi,
   withClusterCheck,
 } from "./platform/http/api_server.ts";
-import {
-  closeCredentials,
-  openCredentials,
-} from "./platform/http/credentials.ts";
-import { openapiRoute } from "./platform/http/openapi.ts";
+import { openCredentials } from "./platform/http/credentials.ts";
 import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
-import { tokenRoutes } from "./platform/http/token_routes.ts";
-import { TOKENS } from "./platform/http/tokens.ts";
+import { tokenRoutes, TOKENS } from "./platform/http/tokens.ts";
 import {
   LocalNode,
   type LocalNodeOptions,
@@ -62,7 +58,6 @@ import {
 } from "./platform/local_node.ts";
 import { logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
-import { exportMetrics } from "./platform/observe/tracing.ts";
 import {
   createConfiguredDirectory,
   markDirectory,
@@ -201,7 +196,7 @@ export class Node {
     const credentials = await openCredentials(config);
     const postgres = await findPostgres(config, () => makeDirectory(dataDir))
       .catch(async (error) => {
-        await closeCredentials(credentials);
+        await credentials.close();
         throw error;
       });
     const store = createFileLogStore(join(dataDir, "raft"), {
@@ -241,13 +236,11 @@ export class Node {
     const { host, port } = running.api = await serveApi(node, this.routes);
     LOG.info("Serving the API", { address: `${host}:${port}` });
     node.metrics.start();
-    if (node.otel) {
-      exportMetrics(node.otel.meter, () => {
-        // An export cannot wait, so it measures for the next one.
-        void health.resources.refresh();
-        return node.metrics.registry.readings();
-      });
-    }
+    node.telemetry?.exportMetrics(() => {
+      // An export cannot wait, so it measures for the next one.
+      void health.resources.refresh();
+      return node.metrics.registry.scrape();
+    });
     startEventPolling(node, health.recorder);
     running.loops = Promise.all([
       this.membership.runUpkeep(),
@@ -327,7 +320,7 @@ export class Node {
     // If Raft never started, it does not stop the transport. A question to a frozen member ends with it.
     await node.peers.transport.stop();
     await Promise.all([running.loops, running.member?.ended()]);
-    await closeCredentials(node.credentials);
+    await node.credentials.close();
     node.metrics.stop();
   }
 }

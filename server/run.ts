@@ -15,10 +15,10 @@ import { configureLogging, openLogFile } from "./platform/observe/logging.ts";
 import {
   holdPidFile,
   lockDataDirectory,
-  raisePriority,
   STOP_SIGNALS,
   type StopRequest,
-} from "./platform/os/process_control.ts";
+} from "./platform/os/data_directory.ts";
+import { raisePriority } from "./platform/os/priority.ts";
 import {
   openNotifySocket,
   type ServiceNotifier,

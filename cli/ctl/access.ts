@@ -92,7 +92,7 @@ async function sendWithPassword(
     );
   }
   // Imported lazily, so that other commands start faster.
-  const { createScramVerifier } = await import("../../pg/protocol/mod.ts");
+  const { createScramVerifier } = await import("../../pg/protocol/scram.ts");
   const answer = await session.client.post(CATALOG_CHANGED_RESPONSE, path, {
     ...fields,
     verifier: createScramVerifier(password),

@@ -18,6 +18,8 @@ import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 const MAX_DEPTH = 12;
 const MEMBER_KEY = /^node_(\d+)_hostname$/;
 
+type Texts = Record<string, string>;
+
 /** A translated configuration. */
 export interface Imported {
   readonly settings: SettingTexts;
@@ -92,7 +94,7 @@ function whyNoParameter(name: string): string | null {
 export function importParameters(
   parameters: Iterable<readonly [string, string]>,
 ): Imported {
-  const settings: Record<string, string> = {};
+  const settings: Texts = {};
   const notes: string[] = [];
   for (const [written, value] of parameters) {
     const name = written.toLowerCase();
@@ -117,7 +119,7 @@ export function importHba(text: string): Imported {
       (_all, quoted?: string) => quoted ?? " ",
     ).trim()
   ).filter((rule) => rule !== "");
-  const settings: Record<string, string> = {};
+  const settings: Texts = {};
   const notes: string[] = [];
   for (const [at, rule] of rules.entries()) {
     const why = whyNotPortable(rule);
@@ -250,7 +252,7 @@ export function effectivePatroniKeys(
 
 /** Translates Patroni's own settings, without PostgreSQL's parameters and pg_hba rules. */
 export function importPatroniNode(keys: PatroniKeys): Imported {
-  const settings: Record<string, string> = {};
+  const settings: Texts = {};
   const notes = new Set<string>();
   for (const [key, text] of keys) {
     const [name, rewrite = String] = EQUALS.get(key) ?? [];
@@ -313,26 +315,22 @@ export function flattenPatroniKeys(document: unknown): PatroniKeys {
   return new Map(leaves(document, []));
 }
 
-/** Patroni reads YAML 1.1, where on and off are booleans, and the last of two equal keys wins. */
-function parseYaml(text: string, path: string): unknown {
-  try {
-    return load(text, { schema: YAML11_SCHEMA, json: true });
-  } catch (error) {
-    if (!(error instanceof YAMLException)) throw error;
-    throw new Error(
-      `${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: correct it`,
-    );
-  }
-}
-
 /**
  * Reads a patroni.yml.
  *
  * @throws {Error} If it is no YAML mapping. The message quotes nothing, because the file holds passwords.
  */
 export function parsePatroniFile(text: string, path: string): PatroniKeys {
-  const value = parseYaml(text, path);
-  if (isObject(value)) return flattenPatroniKeys(value);
+  try {
+    // Patroni reads YAML 1.1, where on and off are booleans, and the last of two equal keys wins.
+    const value = load(text, { schema: YAML11_SCHEMA, json: true });
+    if (isObject(value)) return flattenPatroniKeys(value);
+  } catch (error) {
+    if (!(error instanceof YAMLException)) throw error;
+    throw new Error(
+      `${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: correct it`,
+    );
+  }
   throw new Error(`${path} holds no settings of Patroni: name its patroni.yml`);
 }
 
@@ -350,7 +348,6 @@ export function keysBelow(keys: PatroniKeys, path: string): PatroniKeys {
   );
 }
 
-type Texts = Record<string, string>;
 type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
 
 /** Old files have a host and a port apart. A missing half comes from the address that the node listens on. */
@@ -429,14 +426,17 @@ export function importRam(entries: readonly IniEntry[]): Imported {
     else if (target.kind === "inert") notes.push(`${name}: ${target.reason}`);
     else if (target.kind === "free") {
       settings[`${target.section.name}.${target.key}`] = value;
-    } // Under an old name, an empty value asks for the default.
-    else if (value === "" && name !== target.setting.name) continue;
-    else if (target.part === "whole") {
+    } else if (value === "" && name !== target.setting.name) {
+      // Under an old name, an empty value asks for the default.
+      continue;
+    } else if (target.part === "whole") {
       settings[target.setting.name] = target.rewrite(value);
-    } else {parts.set(target.setting, {
+    } else {
+      parts.set(target.setting, {
         ...parts.get(target.setting),
         [target.part]: value,
-      });}
+      });
+    }
   }
   joinAddresses(settings, parts);
   addNodeId(settings, entries);

@@ -13,10 +13,7 @@ import type {
   RouteResponse,
 } from "../platform/http/route.ts";
 import type { JsonOf, NOW_EVENT } from "../platform/http/schemas.ts";
-import {
-  createEventSubscribers,
-  type EventSubscribers,
-} from "../platform/http/streams.ts";
+import { EventSubscribers } from "../platform/http/streams.ts";
 import {
   EVENT_KINDS,
   type EventJournal,
@@ -33,7 +30,7 @@ const RETRY_MS = 1000;
 
 /** The route that streams a node's events. */
 export function eventRoutes(health: Health): Route[] {
-  const subscribers = createEventSubscribers(MAX_EVENT_SUBSCRIBERS);
+  const subscribers = new EventSubscribers(MAX_EVENT_SUBSCRIBERS);
   return [defineRoute({
     method: "GET",
     path: "/v1/events",

@@ -1,10 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
-import {
-  createEventJournal,
-  type EventJournal,
-} from "../platform/observe/event_journal.ts";
+import { EventJournal } from "../platform/observe/event_journal.ts";
 import {
   createEventRecorder,
   type EventSources,
@@ -43,7 +40,7 @@ Deno.test("what a node finds in its log while it catches up is no news, and what
   const sights = sightsOf();
   const settings = { heartbeatIntervalMs: null, electionTimeoutMs: null };
   sights.settings = () => settings;
-  const journal = createEventJournal(() => 0);
+  const journal = new EventJournal();
   const teller = createEventRecorder(journal, sights);
   teller.observe();
   const old = { ...EMPTY_STATE, paused: true };
@@ -63,7 +60,7 @@ Deno.test("what a node finds in its log while it catches up is no news, and what
 Deno.test("members who were there while it caught up have not come in, and one more has", () => {
   const sights = sightsOf();
   sights.leadership = () => LED;
-  const journal = createEventJournal(() => 0);
+  const journal = new EventJournal();
   const teller = createEventRecorder(journal, sights);
   teller.observe();
   sights.leadership = () => ({ ...LED, configurationIndex: 3 });
@@ -96,7 +93,7 @@ Deno.test("members are asked for only when their configuration is another", () =
   };
   let term = 2;
   sights.leadership = () => ({ ...LED, term });
-  const teller = createEventRecorder(createEventJournal(() => 0), sights);
+  const teller = createEventRecorder(new EventJournal(), sights);
   for (; term < 10; term++) teller.observe();
   assertEquals(asked, 1);
 });
@@ -106,7 +103,7 @@ Deno.test("what is heard of a PostgreSQL is told once, and again when it is anot
   const members = new Map([[2, {} as never]]);
   const state = { ...EMPTY_STATE, members };
   sights.cluster = () => state;
-  const journal = createEventJournal(() => 0);
+  const journal = new EventJournal();
   const teller = createEventRecorder(journal, sights);
   teller.caughtUp();
   teller.observe();

@@ -20,7 +20,7 @@ import {
   type NodeConfig,
 } from "../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
-import { parseCertificates } from "../platform/http/tls_files.ts";
+import { parseCertificates } from "../platform/http/tls.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { routerToJson } from "../router/routes.ts";
 import type { Routing } from "../router/service.ts";

@@ -1,8 +1,8 @@
 import { type Ha, serverLogOf } from "../ha/ha.ts";
 import type { Members } from "../members/members.ts";
-import { defineListenerMetrics } from "../platform/http/metrics.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
+import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { Routing } from "../router/service.ts";
 import {

@@ -1,7 +1,10 @@
 import { isObject, present } from "../../base/mod.ts";
-import { fromBase64, type RouteBody } from "../platform/http/define_route.ts";
+import {
+  fromBase64,
+  parseJsonObject,
+  type RouteBody,
+} from "../platform/http/define_route.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
-import { parseJsonObject } from "../platform/http/request_handler.ts";
 import type { JsonSchema } from "../platform/http/route.ts";
 import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
 import type { KvRange } from "./operation.ts";

@@ -162,7 +162,10 @@ export const SQL_OPERATION_RESPONSE = responseSchema(
 
 export const SQL_SUBMITTED_RESPONSE = responseSchema(
   "The statements are in the log",
-  { ...v.partial(SQL_OPERATION_RESPONSE).entries, ...SQL_STATE },
+  {
+    ...v.partial(v.object(SQL_OPERATION_RESPONSE.entries)).entries,
+    ...SQL_STATE,
+  },
 );
 
 /** The header of every response. */

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { verifyTls } from "../platform/http/tls_store.ts";
+import { verifyTls } from "../platform/http/tls.ts";
 import {
   generateAuthority,
   generateTlsKey,

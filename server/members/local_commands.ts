@@ -15,11 +15,11 @@ import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
-import { BACKLOG_DIRECTORY } from "../platform/os/data_directory.ts";
 import {
+  BACKLOG_DIRECTORY,
   lockDataDirectory,
   signalNode,
-} from "../platform/os/process_control.ts";
+} from "../platform/os/data_directory.ts";
 import { RESTORED_FILE } from "./bootstrap.ts";
 import { REMOVAL_FILE } from "./membership.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";

@@ -12,7 +12,7 @@ import {
   resolveNodeBinaries,
 } from "../ha/local_postgres.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { signalNode } from "../platform/os/process_control.ts";
+import { signalNode } from "../platform/os/data_directory.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 
 /** Options of a major upgrade and of its rehearsal. */

@@ -20,7 +20,7 @@ import {
 } from "../../raft/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { signalNode } from "../platform/os/process_control.ts";
+import { signalNode } from "../platform/os/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { CLUSTER_SECRET } from "../platform/state/parts.ts";

@@ -2,7 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { SESSIONS_RESPONSE } from "../health/schemas.ts";
-import { browserOrigins, isMemberOrigin } from "../platform/http/origins.ts";
+import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
 import { sessionTree } from "./browser/views.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";

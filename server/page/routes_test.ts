@@ -13,7 +13,7 @@ import {
 } from "../health/overview.ts";
 import { AUDIT_RESPONSE } from "../health/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { createEventJournal } from "../platform/observe/event_journal.ts";
+import { EventJournal } from "../platform/observe/event_journal.ts";
 
 const HTML = { accept: "text/html,*/*" };
 
@@ -68,7 +68,7 @@ Deno.test("only the page of a member may call from another origin, and only with
   }));
 
 Deno.test("the streams of overviews share one rendering, are bounded, and end with the node", async () => {
-  const journal = createEventJournal(() => 0);
+  const journal = new EventJournal();
   const stopping = new AbortController();
   let renderings = 0;
   const follow = createOverviewStreams(

@@ -17,35 +17,16 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { NodeConfig } from "./config/node_config.ts";
+import { browserOrigins } from "./http/access.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import type { Credentials } from "./http/credentials.ts";
-import { browserOrigins } from "./http/origins.ts";
 import { Problem } from "./http/problem.ts";
-import { type AuditTrail, createAuditLog } from "./observe/audit.ts";
-import {
-  createActivityRecorder,
-  createEventJournal,
-  type EventJournal,
-} from "./observe/event_journal.ts";
-import {
-  createLogLevelControl,
-  logger,
-  type LogLevel,
-  type LogLevelControl,
-} from "./observe/logger.ts";
+import { AuditTrail } from "./observe/audit.ts";
+import { ActivityRecorder, EventJournal } from "./observe/event_journal.ts";
+import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
 import type { RecentLogEvent } from "./observe/logging.ts";
-import {
-  createNodeMetrics,
-  type NodeMetrics,
-  proposalOutcomeLabelOf,
-} from "./observe/node_metrics.ts";
-import {
-  createOtelObserver,
-  createTracing,
-  openTelemetry,
-  type Otel,
-  type Tracing,
-} from "./observe/tracing.ts";
+import { NodeMetrics, PROPOSAL_OUTCOMES } from "./observe/node_metrics.ts";
+import { findOtel, Telemetry } from "./observe/telemetry.ts";
 import { Peers } from "./peers/peers.ts";
 import type { PartOperation } from "./state/envelope.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
@@ -129,14 +110,13 @@ export class LocalNode {
   );
   /** For pgraft's own commands. */
   readonly internal: Proposer;
-  readonly journal = createEventJournal(() => Date.now());
-  readonly activity = createActivityRecorder(() => this.peers.traffic);
+  readonly journal = new EventJournal();
+  readonly activity = new ActivityRecorder(() => this.peers.traffic);
   readonly audit: AuditTrail;
   readonly logLevel: LogLevelControl;
   readonly metrics: NodeMetrics;
-  /** Null, like `tracing`, unless OpenTelemetry is on. */
-  readonly otel: Otel | null;
-  readonly tracing: Tracing | null;
+  /** Null unless OpenTelemetry is on. */
+  readonly telemetry: Telemetry | null;
   readonly #partNames: ReadonlyMap<number, string>;
   /** Identifies the data directory. */
   incarnation = 0;
@@ -178,16 +158,12 @@ export class LocalNode {
       this.signal,
       () => this.raftRuns ? this.raft.status().commitIndex : 0,
     );
-    this.audit = createAuditLog(log.audit);
-    this.logLevel = createLogLevelControl(log.level, host.setLevel);
-    this.otel = openTelemetry(version);
-    this.tracing = this.otel &&
-      createTracing(this.otel, {
-        id,
-        leaderId: () => this.raft.leadership().leaderId,
-      });
-    this.metrics = createNodeMetrics({
-      mirror: this.otel && createOtelObserver(this.otel.meter),
+    this.audit = new AuditTrail(log.audit);
+    this.logLevel = new LogLevelControl(log.level, host.setLevel);
+    const otel = findOtel();
+    this.telemetry = otel && new Telemetry(otel, id, version);
+    this.metrics = new NodeMetrics({
+      mirror: this.telemetry?.mirror,
       node: { id, name, cluster: cluster.name, version },
       status: () => this.hasJoined ? this.raft.status() : null,
       peers: () => this.hasJoined ? this.peers.http.stats() : null,
@@ -201,10 +177,10 @@ export class LocalNode {
         snapshotDistance: raft.snapshotDistance,
         maxEntrySizeBytes: raft.maxEntrySizeBytes,
       },
-      stateMachine: this.tracing?.machine(this.machine) ?? this.machine,
+      stateMachine: this.telemetry?.machine(this.machine) ?? this.machine,
       store,
       transport: this.peers.transport,
-      observer: observerOf(this.metrics, this.journal, this.tracing),
+      observer: observerOf(this.metrics, this.journal, this.telemetry),
       onDiskFull: (isFull) => {
         this.isDiskFull = isFull;
         if (isFull) {
@@ -349,20 +325,21 @@ export class LocalNode {
     options: ProposeOptions,
   ): Promise<Uint8Array> {
     this.requireMember();
-    const trace = this.tracing?.propose({
-      "pgraft.part": this.#partNames.get(operation.part) ?? "none",
-    });
+    const trace = this.telemetry?.propose(
+      this.#partNames.get(operation.part) ?? "none",
+      this.raft.leadership().leaderId,
+    );
     try {
       const result = await this.internal.commit({
         ...operation,
         mark: trace?.mark ?? null,
       }, options);
-      this.metrics.proposalEnded("applied");
+      this.metrics.proposals.applied.add();
       trace?.ended(null);
       return result;
     } catch (error) {
       if (error instanceof RaftError) {
-        this.metrics.proposalEnded(proposalOutcomeLabelOf(error.code));
+        this.metrics.proposals[PROPOSAL_OUTCOMES[error.code]].add();
       }
       trace?.ended(error instanceof RaftError ? error.code : "failed");
       throw error;
@@ -374,7 +351,7 @@ export class LocalNode {
 function observerOf(
   { observer }: NodeMetrics,
   journal: EventJournal,
-  tracing: Tracing | null,
+  telemetry: Telemetry | null,
 ): DriverObserver {
   const tell = (what: "taken" | "installed", sizeBytes: number): void =>
     journal.record({
@@ -386,8 +363,8 @@ function observerOf(
     });
   return {
     ...observer,
-    ...tracing
-      ? { appending: tracing.appending, applying: tracing.applying }
+    ...telemetry
+      ? { appending: telemetry.appending, applying: telemetry.applying }
       : {},
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);

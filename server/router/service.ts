@@ -10,7 +10,7 @@ import {
 } from "../ha/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { parseCertificates } from "../platform/http/tls_files.ts";
+import { parseCertificates } from "../platform/http/tls.ts";
 import { Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import {

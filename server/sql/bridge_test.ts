@@ -4,7 +4,7 @@ import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { needing } from "../../tests/kits/programs.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { type AuditedCall, createAuditLog } from "../platform/observe/audit.ts";
+import { type AuditedCall, AuditTrail } from "../platform/observe/audit.ts";
 import { proposerOf } from "../platform/state/propose.ts";
 import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
@@ -182,7 +182,7 @@ async function withSocket(
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
   const bridge = await startBridge({
     context,
-    audit: createAuditLog("off"),
+    audit: new AuditTrail("off"),
     traces: () => false,
     socket: { directory, port: 5432 },
     tcp: null,

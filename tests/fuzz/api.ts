@@ -1,6 +1,4 @@
 import {
-  createDeadlines,
-  type Deadlines,
   present,
   type Random,
   randomBelow,
@@ -8,19 +6,18 @@ import {
 } from "../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
 import { listenHttp1 } from "../../server/platform/http/listener.ts";
+import { jsonSchemaOf } from "../../server/platform/http/openapi.ts";
 import {
-  BODY_TIMEOUT_MS,
-  createRequestHandler,
+  RequestHandler,
   type RequestHandlerOptions,
 } from "../../server/platform/http/request_handler.ts";
 import {
-  createHttpRouteTable,
-  type HttpRouteTable,
   type JsonSchema,
   type Route,
   type RouteRequest,
+  RouteTable,
 } from "../../server/platform/http/route.ts";
-import { createAuditLog } from "../../server/platform/observe/audit.ts";
+import { AuditTrail } from "../../server/platform/observe/audit.ts";
 import { schemaViolations } from "../kits/server/api/schema_kit.ts";
 import {
   fuzzInputOf,
@@ -134,7 +131,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   const asked = Object.entries(query).filter(([, { required }]) =>
     required || oneIn(random, 3)
   ).map(([name, { schema }]) => `${name}=${one(schema)}`);
-  const value = body ? valueOf(random, body.schema) : {};
+  const value = body ? valueOf(random, jsonSchemaOf(body.schema)) : {};
   const said = oneIn(random, 2) ? value : mutateValue(random, value);
   const hasBody = method !== "GET" && method !== "DELETE";
   return fuzzInputOf(random, {
@@ -154,27 +151,25 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
 
 /** The in-process request handler and its internal errors. */
 interface Served {
-  readonly table: HttpRouteTable;
+  readonly table: RouteTable;
   readonly handler: (request: RouteRequest) => Promise<Response>;
   readonly failures: string[];
 }
 
 function serve(
-  table: HttpRouteTable,
-  bodies: Deadlines,
+  routes: readonly Route[],
+  stack: AsyncDisposableStack,
 ): Served {
   const failures: string[] = [];
-  const handler = createRequestHandler({
-    table,
+  const handler = new RequestHandler({
+    routes,
     rules: rulesOf(),
     maxBodyBytes: 2 * FUZZ_ENTRY_BYTES,
-    bodies,
     maxRequests: 4096,
-    isStopping: () => false,
     apiOf: () => "",
     begin: () => {},
     observe: () => {},
-    audit: createAuditLog("off"),
+    audit: new AuditTrail("off"),
     onError: (error) =>
       void failures.push(
         error instanceof Error
@@ -183,9 +178,10 @@ function serve(
       ),
     nowMs: () => performance.now(),
   });
+  stack.defer(() => handler.close());
   const fromElsewhere: Served["handler"] = (request) =>
-    handler(request, { kind: "tcp", host: ELSEWHERE });
-  return { table, handler: fromElsewhere, failures };
+    handler.handle(request, { kind: "tcp", host: ELSEWHERE });
+  return { table: new RouteTable(routes), handler: fromElsewhere, failures };
 }
 
 /** Checks a response against its route's schema and the caller's authentication. */
@@ -215,7 +211,10 @@ function checkAnswer(
   must(isKnown || route.access === "open", `${path} is answered to a stranger`);
   const schema = route.answers?.[status]?.schema;
   if (!schema || isBodiless || !type.includes("json")) return;
-  const wrong = schemaViolations(schema, JSON.parse(text.split("\n")[0] ?? ""));
+  const wrong = schemaViolations(
+    jsonSchemaOf(schema),
+    JSON.parse(text.split("\n")[0] ?? ""),
+  );
   must(wrong.length === 0, `${method} ${path}: ${wrong.join("; ")}`);
 }
 
@@ -272,9 +271,7 @@ export async function openApi(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
   const { routes } = node;
-  const bodies = createDeadlines(systemClock(), BODY_TIMEOUT_MS);
-  stack.defer(() => bodies.stop());
-  const served = serve(createHttpRouteTable(routes), bodies);
+  const served = serve(routes, stack);
   const front = await listenHttp1({
     where: { host: HOST, port: 0 },
     handler: served.handler,

@@ -3,7 +3,7 @@ import { type Random, randomBelow } from "../../base/mod.ts";
 import { scramKeys } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
-import { createAuditLog } from "../../server/platform/observe/audit.ts";
+import { AuditTrail } from "../../server/platform/observe/audit.ts";
 import type { BridgeUser } from "../../server/sql/authentication.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
 import {
@@ -303,7 +303,7 @@ export async function openBridge(): Promise<FuzzTarget> {
     ["pgraft_admin", { keys, principal: "admin" }],
     ["pgraft_monitor", { keys, principal: "monitor" }],
   ]);
-  const shared = { context, audit: createAuditLog("off"), traces: () => false };
+  const shared = { context, audit: new AuditTrail("off"), traces: () => false };
   const port = freePort();
   const listen = { host: "127.0.0.1", port };
   const bridge = await startBridge({

@@ -1,9 +1,8 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import * as v from "valibot";
 import { type MemberSurvey, STEP_MESSAGES } from "./machine.ts";
-import { planTakeover } from "./plan.ts";
 import type { RunMemberStep } from "./steps.ts";
-import { runTakeover } from "./takeover.ts";
+import { planTakeover, Takeover } from "./takeover.ts";
 
 const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
 const END = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
@@ -65,7 +64,8 @@ async function attempt(
   };
   return {
     calls,
-    error: await runTakeover(ports, draft).then(() => "", String),
+    error: await new Takeover(ports.ask, ports.say, ports.signal).run(draft)
+      .then(() => "", String),
   };
 }
 

@@ -1,25 +1,33 @@
+import { join } from "node:path";
 import * as v from "valibot";
-import { formatHostPort, messageOf, systemClock } from "../../../base/mod.ts";
-import { runCommand } from "../../../pg/instance/mod.ts";
+import {
+  formatHostPort,
+  formatLsn,
+  messageOf,
+  quoteLiteral,
+  systemClock,
+} from "../../../base/mod.ts";
+import { keepAdoptedStandby } from "../../../pg/agent/mod.ts";
+import {
+  createInstance,
+  findBinaries,
+  type Instance,
+  runCommand,
+} from "../../../pg/instance/mod.ts";
+import { instanceOptions, reportAdoption } from "../../ha/local_postgres.ts";
+import type { MemberJson } from "../../ha/schemas.ts";
 import { checkHost, checkPortsAvailable } from "../../members/host_checks.ts";
+import { queryLocalCluster } from "../../members/local_commands.ts";
 import { loadConfiguration } from "../../platform/config/load.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { loadSettingTexts } from "../../platform/config/report.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";
-import {
-  awaitFirstBarrier,
-  confirmPatroniPause,
-  keepPatroniStandby,
-  pausePatroni,
-  restorePatroni,
-  resumePatroni,
-  stopPatroniPrimary,
-  stopPatroniStandby,
-  tidyAfterPatroni,
-} from "./changes.ts";
+import { markDirectory } from "../../platform/os/data_directory.ts";
 import {
   continueAs,
   MEMBER_WAIT_MS,
   requireValidConfig,
+  runOnMember,
   STEP_MESSAGES,
   type StepInput,
   type StepName,
@@ -28,18 +36,32 @@ import {
   type TakeoverRecord,
   waitOnMember,
 } from "./machine.ts";
-import { disablePatroni, enableOwnService } from "./patroni.ts";
+import {
+  disablePatroni,
+  enablePatroni,
+  LocalPatroni,
+  OWN_SERVICE,
+  systemctl,
+} from "./patroni.ts";
 import {
   checkMember,
   decideOnce,
   loadWrittenConfig,
   lockTakeoverRecord,
+  patroniSlotName,
+  readServerFacts,
   readTakeoverRecord,
   removeTakeoverFiles,
   surveyMember,
   writeTakeoverFiles,
 } from "./survey.ts";
 
+/** Several rounds of Patroni's loop. */
+const PATRONI_WAIT_MS = 90_000;
+const STATUS = v.object({ pause: v.optional(v.boolean(), false) });
+/** Clients wait meanwhile, so the attempt rather ends. */
+const REPLAY_TIMEOUT_MS = 30_000;
+const STOP_TIMEOUT_S = 120;
 const MEET_TIMEOUT_MS = 30_000;
 const CALL_TIMEOUT_MS = 3000;
 const STEP_TIMEOUT_MS = 2 * MEMBER_WAIT_MS;
@@ -54,6 +76,51 @@ const ANSWER = v.object({
   error: v.optional(v.string()),
   output: v.optional(v.unknown()),
 });
+
+async function leaderOf(local: LocalPatroni): Promise<string | null> {
+  const { members } = await local.cluster();
+  return members.find(({ role }) => role === "leader")?.name ?? null;
+}
+
+async function instanceOf(config: NodeConfig): Promise<Instance> {
+  const binaries = await findBinaries(config.postgresql.binDir);
+  return createInstance(instanceOptions(config, { binaries, log: () => {} }));
+}
+
+/** Unlike the agent's stop, this never kills: only a clean shutdown is of use. */
+async function shutDown(
+  { binDir, dataDir }: LocalPatroni,
+  instance: Instance,
+): Promise<void> {
+  await runOnMember(join(binDir, "pg_ctl"), [
+    "stop",
+    "--mode=fast",
+    `--timeout=${STOP_TIMEOUT_S}`,
+    "-D",
+    dataDir,
+  ]);
+  // pg_ctl returns when the PID file is gone, a moment before the last process.
+  await waitOnMember(
+    "all processes, also shells, to leave the data directory",
+    async () => !await instance.isOccupied(),
+    REPLAY_TIMEOUT_MS,
+  );
+}
+
+function untilMembers(
+  config: NodeConfig,
+  what: string,
+  hold: (members: readonly MemberJson[]) => boolean,
+): Promise<void> {
+  return waitOnMember(`${what}; see pgraft ctl explain`, async () => {
+    const cluster = await queryLocalCluster(config);
+    return cluster !== null && hold(cluster.members);
+  });
+}
+
+function isOpenPrimary({ role, open }: MemberJson): boolean {
+  return role === "primary" && open === true;
+}
 
 type Attempt = { readonly id: string };
 type Work<I, O> = (record: TakeoverRecord, input: I) => Promise<O>;
@@ -110,14 +177,69 @@ const MEMBER_STEPS: {
       await checkHost(requireValidConfig(written), { withSecrets: true }),
     );
   },
-  pause: forward(pausePatroni),
-  confirmPause: forward(confirmPatroniPause),
+  // Patroni then neither fails over nor stops PostgreSQL when it exits.
+  pause: forward(async ({ patroni }) => {
+    const local = await LocalPatroni.open(patroni);
+    await local.send("PATCH", "/config", { pause: true });
+  }),
+  // Waits until this member obeys the pause, and checks that the plan still holds.
+  confirmPause: forward(async ({ patroni, plan, name }) => {
+    const local = await LocalPatroni.open(patroni);
+    await waitOnMember(
+      "Patroni to pause",
+      async () => (await local.get(STATUS, "/patroni")).pause,
+      PATRONI_WAIT_MS,
+    );
+    // This shortens the shutdown.
+    await local.query("checkpoint");
+    const facts = await readServerFacts(local);
+    const { members } = await local.cluster();
+    const hasRole = name === plan.primary.name
+      ? facts.is_primary
+      : facts.is_following;
+    if (hasRole && members.length === plan.standbys.length + 1) return;
+    throw new Error(
+      "Its role or the list of members has changed: try again when the cluster has settled",
+    );
+  }),
   stopPatroni: forward(async ({ patroni }) => {
     await disablePatroni(patroni);
     checkPortsAvailable(await loadWrittenConfig());
   }),
-  stopPrimary: forward(stopPatroniPrimary),
-  stopStandby: forward((record, { end }) => stopPatroniStandby(record, end)),
+  // Shuts the primary down, which sends all its WAL to the standbys (T25), and returns where that ends.
+  stopPrimary: forward(async ({ patroni }) => {
+    const local = await LocalPatroni.open(patroni);
+    const config = await loadWrittenConfig();
+    const instance = await instanceOf(config);
+    await shutDown(local, instance);
+    const { isOk, text } = await reportAdoption(config);
+    const data = await instance.inspect();
+    if (!isOk || data.kind !== "present") {
+      throw new Error(text.replaceAll("\n", " "));
+    }
+    const { systemId, timeline, checkpointLsn } = data;
+    if (await instance.newestTimeline() === timeline) {
+      return { systemId, timeline, checkpointLsn };
+    }
+    throw new Error(
+      `pg_wal has the history of a timeline after ${timeline}: switch over once, and try again`,
+    );
+  }),
+  // Shuts a standby down once it has replayed all of the primary's WAL, and checks that it can be adopted.
+  stopStandby: forward(async ({ patroni }, { end }) => {
+    const local = await LocalPatroni.open(patroni);
+    const instance = await instanceOf(await loadWrittenConfig());
+    const sql = `select pg_catalog.pg_last_wal_replay_lsn() > '${
+      formatLsn(end.checkpointLsn)
+    }'`;
+    await waitOnMember(
+      "the standby to replay the primary's last record",
+      async () => await local.query(sql) === "t",
+      REPLAY_TIMEOUT_MS,
+    );
+    await shutDown(local, instance);
+    await instance.adoptStandby(end, { isDryRun: true });
+  }),
   // The primary's record is written first and removed last, and only by an attempt that went back.
   decide: (input) =>
     withRecord(
@@ -125,16 +247,93 @@ const MEMBER_STEPS: {
       async (record) =>
         record === null ? "back" : await decideOnce(input.wanted),
     ),
-  keepStandby: forward(async (record, { end }) => {
+  // Makes the stopped standby's data this node's copy.
+  keepStandby: forward(async ({ patroni }, { end }) => {
     await decideOnce(end);
-    await keepPatroniStandby(record, end);
+    continueAs(patroni.user);
+    const config = await loadWrittenConfig();
+    await markDirectory(config.node.dataDir);
+    await keepAdoptedStandby(
+      await instanceOf(config),
+      join(config.node.dataDir, "ha"),
+      end,
+    );
   }),
-  start: forward(enableOwnService),
-  awaitOpen: forward(awaitFirstBarrier),
-  tidy: forward(tidyAfterPatroni),
+  start: forward(async () => {
+    await systemctl("enable", "--now", OWN_SERVICE);
+  }),
+  // Waits until a primary has passed its barrier.
+  awaitOpen: forward(async ({ patroni }) => {
+    continueAs(patroni.user);
+    await untilMembers(
+      await loadWrittenConfig(),
+      "the primary to open",
+      (members) => members.some(isOpenPrimary),
+    );
+  }),
+  // Sets the tags. Drops Patroni's slots when all members stream: until then they keep the WAL that those need.
+  tidy: forward(async ({ patroni, plan, name }) => {
+    continueAs(patroni.user);
+    const config = await loadWrittenConfig();
+    // A refused tag must keep neither the other tags nor the slots from being dealt with.
+    const tagged = await Promise.allSettled(
+      (name === plan.primary.name ? plan.tags : []).map((words) =>
+        runOnMember("pgraft", ["ctl", "tags", ...words])
+      ),
+    );
+    await untilMembers(
+      config,
+      "all standbys to stream",
+      (members) =>
+        members.every((one) => isOpenPrimary(one) || one.state === "streaming"),
+    );
+    const slots = [plan.primary, ...plan.standbys].map((one) =>
+      quoteLiteral(patroniSlotName(one.name))
+    );
+    const instance = await instanceOf(config);
+    try {
+      await instance.query(
+        `select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots
+        where slot_type = 'physical' and not active and slot_name in (${
+          slots.join(", ")
+        }) and slot_name !~ '^pgraft_[0-9]+$'`,
+      );
+    } finally {
+      await instance.close();
+    }
+    for (const one of tagged) if (one.status === "rejected") throw one.reason;
+  }),
   recall: readTakeoverRecord,
-  restore: back(restorePatroni),
-  resume: back(resumePatroni),
+  // Starts Patroni again, and has it start PostgreSQL in the role that it had.
+  restore: back(async ({ patroni, plan, name }) => {
+    await enablePatroni(patroni);
+    const local = await LocalPatroni.open(patroni);
+    await waitOnMember("Patroni to start PostgreSQL", async () => {
+      const { pause } = await local.cluster();
+      // Without a pause, Patroni does what is needed.
+      if (!pause) return true;
+      if (await local.query("select 1").then(() => true, () => false)) {
+        return true;
+      }
+      // Never start a second primary beside one that an operator has promoted.
+      if (
+        name === plan.primary.name && (await leaderOf(local) ?? name) !== name
+      ) return true;
+      await local.send("POST", "/restart", {});
+      return true;
+    }, PATRONI_WAIT_MS);
+  }),
+  // Ends the pause, but only under a leader: a race for the lock could promote a standby that is behind.
+  resume: back(async ({ patroni }) => {
+    const local = await LocalPatroni.open(patroni);
+    if (!(await local.cluster()).pause) return;
+    await waitOnMember(
+      "Patroni to have a leader",
+      async () => await leaderOf(local) !== null,
+      PATRONI_WAIT_MS,
+    );
+    await local.send("PATCH", "/config", { pause: null });
+  }),
   forget: back(removeTakeoverFiles),
 };
 
@@ -198,13 +397,6 @@ const SSH_OPTIONS = [
   "ServerAliveInterval=5",
 ].flatMap((option) => ["-o", option]);
 
-/** How to reach the members. */
-interface SshOptions {
-  /** The command, as a shell reads it. */
-  readonly ssh: string;
-  readonly version: string;
-}
-
 async function send(
   host: string | null,
   ssh: string,
@@ -235,7 +427,7 @@ async function send(
 }
 
 /** Runs steps through SSH, and directly for a member whose address this machine has. */
-export function askOverSsh({ ssh, version }: SshOptions): RunMemberStep {
+export function askOverSsh(ssh: string, version: string): RunMemberStep {
   const own = new Set([
     Deno.hostname(),
     ...Deno.networkInterfaces().map(({ address }) => address),

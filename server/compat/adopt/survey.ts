@@ -1,7 +1,6 @@
 import { dirname, join } from "node:path";
 import * as v from "valibot";
 import {
-  listNames,
   nullIfMissing,
   pathExists,
   readTextFileIfExists,
@@ -53,9 +52,7 @@ import {
 import {
   findPatroniService,
   inspectOwnService,
-  type LocalPatroni,
-  openLocalPatroni,
-  PATRONI_OWN_CLUSTER,
+  LocalPatroni,
 } from "./patroni.ts";
 
 /** A standby must replay its backlog while the primary is down. */
@@ -122,20 +119,6 @@ export async function readServerFacts(
   return v.parse(FACTS, JSON.parse(await local.query(FACTS_SQL)));
 }
 
-async function serverProblems(
-  { dataDir }: LocalPatroni,
-  facts: v.InferOutput<typeof FACTS>,
-): Promise<(string | false | null)[]> {
-  const startFile = join(dirname(facts.config_file), "start.conf");
-  return [
-    dataDirParentProblem(dataDir),
-    /^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "") &&
-    `Debian would start PostgreSQL at boot: write manual into ${startFile}`,
-    !facts.is_primary && !facts.is_following &&
-    "The standby does not stream, or its replay is paused, delayed or far behind: let it catch up",
-  ];
-}
-
 /** Patroni lists no member that is down, but version 4 keeps its slot for a while. */
 function absenceProblems(
   keys: PatroniKeys,
@@ -157,8 +140,8 @@ export async function surveyMember(
   await refuseEarlierFiles();
   const patroni = await findPatroniService(service);
   const sandboxProblems = await inspectOwnService(patroni.user);
-  const local = await openLocalPatroni(patroni);
-  const { members, pause } = await local.get(PATRONI_OWN_CLUSTER, "/cluster");
+  const local = await LocalPatroni.open(patroni);
+  const { members, pause } = await local.cluster();
   const keys = effectivePatroniKeys(
     local.keys,
     flattenPatroniKeys(await local.get(v.unknown(), "/config")),
@@ -170,6 +153,7 @@ export async function surveyMember(
   const slots = facts.slots.filter((slot) =>
     !members.some(({ name }) => patroniSlotName(name) === slot)
   );
+  const startFile = join(dirname(facts.config_file), "start.conf");
   const problems = [
     pause && "Patroni is paused, so somebody may be at work: patronictl resume",
     isLeader !== facts.is_primary &&
@@ -177,7 +161,11 @@ export async function surveyMember(
     ...["standby_cluster", "citus"].map((key) =>
       keysBelow(keys, key).size > 0 && `pgraft cannot run a cluster with ${key}`
     ),
-    ...await serverProblems(local, facts),
+    dataDirParentProblem(local.dataDir),
+    /^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "") &&
+    `Debian would start PostgreSQL at boot: write manual into ${startFile}`,
+    !facts.is_primary && !facts.is_following &&
+    "The standby does not stream, or its replay is paused, delayed or far behind: let it catch up",
     ...sandboxProblems(local.dataDir),
     ...absenceProblems(
       keys,
@@ -224,10 +212,8 @@ export async function checkMember(
   const { config } = requireValidConfig(await loadSettingTexts(settings));
   const { node, postgresql, cluster, api } = config;
   continueAs(postgresql.osUser);
-  const isUsed = await pathExists(node.dataDir) &&
-    (await listNames(node.dataDir)).some((name) =>
-      name === "raft" || name === "ha"
-    );
+  const isUsed = await pathExists(join(node.dataDir, "raft")) ||
+    await pathExists(join(node.dataDir, "ha"));
   if (isUsed) {
     throw new Error(
       `${node.dataDir} holds the data of another node: move it away, or give --node-data-dir`,

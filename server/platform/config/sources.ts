@@ -1,8 +1,5 @@
-import {
-  didYouMean,
-  findNearestWord,
-  splitArguments,
-} from "../../../base/mod.ts";
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import { splitArguments } from "./arguments.ts";
 import { parseIni } from "./ini.ts";
 import { whyUnreadable } from "./secret_file.ts";
 import {

@@ -2,6 +2,16 @@ import { isLoopback } from "../../../base/mod.ts";
 import { type CallerIdentity, Problem, requireRight } from "./problem.ts";
 import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
+/** The identity of a client on the Unix socket. */
+const LOCAL_OPERATOR: CallerIdentity = {
+  caller: "local operator",
+  right: "administer",
+};
+const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
+const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
+/** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
+const NAMEABLE_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
+
 /** How a request arrived. File permissions protect the Unix socket; anybody can connect over TCP. */
 export type RequestSource =
   | { readonly kind: "socket" }
@@ -11,6 +21,8 @@ export type RequestSource =
     /** Told when the request has shown a valid token. */
     readonly trust?: () => void;
   };
+
+type AccessedRoute = Pick<Route, "method" | "access" | "anyContentType">;
 
 /** The authentication rules for TCP. */
 export interface AccessRules {
@@ -23,14 +35,6 @@ export interface AccessRules {
   /** A hint on how to authenticate, for clients without a valid token. */
   readonly wayIn: string;
 }
-
-/** The identity of a client on the Unix socket. */
-const LOCAL_OPERATOR: CallerIdentity = {
-  caller: "local operator",
-  right: "administer",
-};
-const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
-const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
 
 /** Headers that proxies add, besides `x-forwarded-…`. */
 const PROXY_HEADERS: ReadonlySet<string> = new Set([
@@ -52,7 +56,7 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
  */
 export function authenticate(
   rules: AccessRules,
-  route: Pick<Route, "method" | "access" | "anyContentType">,
+  route: AccessedRoute,
   request: RouteRequest,
   from: RequestSource,
 ): CallerIdentity {
@@ -132,7 +136,7 @@ function isProxied(headers: Headers): boolean {
 /** Without a token a page in a browser on this machine must not get through (DNS rebinding, CSRF). */
 function checkBrowser(
   { hosts }: AccessRules,
-  route: Pick<Route, "method" | "access" | "anyContentType">,
+  route: AccessedRoute,
   request: RouteRequest,
 ): void {
   const host = request.headers.get("host") ?? new URL(request.url).host;
@@ -146,20 +150,40 @@ function checkBrowser(
   if (origin !== null && !hosts.has(origin.replace(/^https?:\/\//, ""))) {
     throw new Problem("forbidden", `The origin "${origin}" may not call`);
   }
-  if (isMutatingRoute(route)) checkContentType(route, request);
-}
-
-function checkContentType(
-  { anyContentType = false }: Pick<Route, "anyContentType">,
-  request: RouteRequest,
-): void {
-  if (request.method === "DELETE") return;
+  if (!isMutatingRoute(route) || request.method === "DELETE") return;
   const type = request.headers.get("content-type") ?? "";
   if (/^application\/json\b/i.test(type)) return;
   // Browsers send Sec-Fetch-Site, so a request without it is from another kind of client.
-  if (anyContentType && !request.headers.has("sec-fetch-site")) return;
+  if (route.anyContentType && !request.headers.has("sec-fetch-site")) return;
   throw new Problem(
     "unsupported_media_type",
     "Changes without a token need the content type application/json",
   );
+}
+
+/**
+ * Converts the members' API addresses to origins, as a browser writes them.
+ *
+ * @param scheme The scheme of the members' APIs.
+ * @param addresses Each as `host:port`.
+ */
+export function browserOrigins(
+  scheme: "http" | "https",
+  addresses: readonly string[],
+): string[] {
+  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address))
+    .flatMap((address) => URL.parse(`${scheme}://${address}`)?.origin ?? []);
+}
+
+/**
+ * Whether a page was loaded from a member. People type `localhost` for a member on loopback.
+ *
+ * @param origin The request's `Origin`.
+ */
+export function isMemberOrigin(
+  origin: string,
+  members: readonly string[],
+): boolean {
+  return members.includes(origin) ||
+    members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
 }

@@ -1,9 +1,11 @@
+import { timingSafeEqual } from "node:crypto";
 import { dirname } from "node:path";
 import {
-  createDeadlines,
-  type Deadlines,
   findGroup,
+  formatHostPort,
+  type HostPort,
   messageOf,
+  nullIfMissing,
   openFileLimit,
   openSocketPath,
   pause,
@@ -14,24 +16,25 @@ import {
 import type { NodeConfig } from "../config/node_config.ts";
 import type { LocalNode } from "../local_node.ts";
 import { logger } from "../observe/logger.ts";
+import { OTHER_LABEL } from "../observe/metrics.ts";
 import { MEMBER_TABLE } from "../state/parts.ts";
+import {
+  type AccessRules,
+  isMemberOrigin,
+  type RequestSource,
+} from "./access.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
-import { accessRules, logTlsFailures } from "./credentials.ts";
-import { type HttpListener, listenHttp1 } from "./listener.ts";
-import { isMemberOrigin } from "./origins.ts";
-import { Problem } from "./problem.ts";
+import { type FileTokens, logTlsFailures } from "./credentials.ts";
+import { listenHttp1 } from "./listener.ts";
+import { type CallerIdentity, Problem } from "./problem.ts";
+import { RequestHandler } from "./request_handler.ts";
 import {
-  allowMemberOrigins,
-  BODY_TIMEOUT_MS,
-  createRequestHandler,
-  type RequestHandler,
-} from "./request_handler.ts";
-import {
-  createHttpRouteTable,
+  jsonResponse,
   type Route,
   type RouteRequest,
+  type RouteResponse,
 } from "./route.ts";
-import { TOKENS } from "./tokens.ts";
+import { findToken, hashToken, TOKENS } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
@@ -50,81 +53,137 @@ const OWNER_ONLY_MASK = 0o177;
 const RELISTEN_MS = 200;
 
 /** A running API server. */
-export interface ApiServer {
-  readonly host: string;
-  readonly port: number;
+export interface ApiServer extends HostPort {
   /** Stops accepting requests, and aborts those in flight after a short wait. */
   stop(): Promise<void>;
 }
 
-/** Creates the request handler for both the TCP port and the Unix socket. */
-function createApiHandler(
+/** How long a browser may remember that it may call a path. */
+const PREFLIGHT_SECONDS = 600;
+const PREFLIGHT_HEADERS = {
+  "access-control-allow-methods": "GET, POST, PUT, DELETE",
+  "access-control-allow-headers":
+    "authorization, content-type, x-pgraft-cluster, x-pgraft-timeout-ms",
+  "access-control-max-age": String(PREFLIGHT_SECONDS),
+};
+
+function hashFileTokens(
+  { admin, read }: FileTokens,
+): [hash: Uint8Array, CallerIdentity][] {
+  const rows = [["token_file", admin, "administer"], [
+    "read_token_file",
+    read,
+    "read",
+  ]] as const;
+  return rows.flatMap(([name, token, right]) =>
+    token === null
+      ? []
+      : [[hashToken(token), { caller: `token ${name}`, right }]]
+  );
+}
+
+function accessRules(node: LocalNode): AccessRules {
+  const { listen, advertise, socket, trustLoopback } = node.config.api;
+  const { tokens } = node.credentials;
+  let known = hashFileTokens(tokens.current());
+  tokens.onChange(() => known = hashFileTokens(tokens.current()));
+  return {
+    identify: (token) => {
+      const asked = hashToken(token);
+      const named = findToken(
+        node.state(TOKENS),
+        asked.toString("hex"),
+        Date.now(),
+      );
+      if (named) {
+        return {
+          caller: `token ${named.name}`,
+          right: named.right,
+          prefix: named.prefix,
+        };
+      }
+      // Compare the hashes of all file tokens, so that timing reveals nothing about them.
+      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ??
+        null;
+    },
+    trustsLoopback: trustLoopback,
+    hosts: new Set([
+      ...["localhost", "127.0.0.1", "[::1]"].map((name) =>
+        `${name}:${listen.port}`
+      ),
+      formatHostPort(listen),
+      formatHostPort(advertise),
+    ]),
+    wayIn:
+      `send Authorization: Bearer and a token. On a node "pgraft ctl token create NAME --right read" makes one: its socket needs none, also with curl --unix-socket ${socket}`,
+  };
+}
+
+function createHandler(
   node: LocalNode,
   routes: readonly Route[],
-  load: InFlightRequests,
-  bodies: Deadlines,
 ): RequestHandler {
-  const { config, metrics, credentials, audit } = node;
-  const table = createHttpRouteTable(routes);
+  const { config, metrics, telemetry, audit } = node;
   const recorders = new Map(
-    table.routes.map((route) => [route, metrics.http.route(route.path)]),
+    [...routes, null].map((
+      route,
+    ) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
   );
-  const other = metrics.http.route("other");
-  return createRequestHandler({
-    table,
-    rules: accessRules(config, credentials.tokens, () => node.state(TOKENS)),
+  return new RequestHandler({
+    routes,
+    rules: accessRules(node),
     maxBodyBytes: BODY_OVERHEAD_BYTES +
       config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
-    bodies,
     maxRequests: MAX_REQUESTS,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
-    isStopping: () => load.isStopping,
     begin: (route) => {
-      load.active += 1;
-      if (route) node.tracing?.routed(route.method, route.path);
-      recorderOf(recorders, route, other).started();
+      if (route) telemetry?.routed(route.method, route.path);
+      metrics.requestsInFlight.add(1);
     },
-    observe: (route, request, status, tookMs) => {
-      finishRequest(load);
-      node.tracing?.answered(status);
+    observe: (route, { method }, status, tookMs) => {
+      telemetry?.answered(status);
       node.activity.ended(status < 400);
-      const recorder = recorderOf(recorders, route, other);
-      recorder.finished(request.method, status, tookMs);
+      metrics.requestsInFlight.add(-1);
+      recorders.get(route)?.(method, status, tookMs);
     },
     audit,
     onError: (error, requestId) =>
-      LOG.error("A request failed", {
-        requestId,
-        reason: messageOf(error),
-      }),
-    nowMs: () => node.clock.nowMs(),
+      LOG.error("A request failed", { requestId, reason: messageOf(error) }),
+    nowMs: node.clock.nowMs,
   });
 }
 
-/** Serves a node's API. */
+/** Serves a node's API on its TCP port and its Unix socket. */
 export async function serveApi(
   node: LocalNode,
   routes: readonly Route[],
 ): Promise<ApiServer> {
-  const { config, credentials } = node;
+  const { config, credentials, clock } = node;
   const { listen: { host, port }, trustLoopback } = config.api;
   if (trustLoopback) {
     LOG.warning(
       "Every program on this machine may operate the cluster without a token: api.trust_loopback is true, which is for trials only",
     );
   }
-  const load: InFlightRequests = {
-    active: 0,
-    isStopping: false,
-    onIdle: () => {},
+  const handler = createHandler(node, routes);
+  // The page of another member may call this node, so that it goes on when its own node is gone. It needs a token.
+  const forBrowsers = async (
+    request: RouteRequest,
+    from: RequestSource,
+  ): Promise<Response> => {
+    const origin = request.headers.get("origin");
+    if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) {
+      return await handler.handle(request, from);
+    }
+    const isPreflight = request.method === "OPTIONS" &&
+      request.headers.has("access-control-request-method");
+    const response = isPreflight
+      ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
+      : await handler.handle(request, from);
+    response.headers.set("access-control-allow-origin", origin);
+    response.headers.append("vary", "origin");
+    return response;
   };
-  const clock = systemClock();
-  const bodies = createDeadlines(clock, BODY_TIMEOUT_MS);
-  const handler = createApiHandler(node, routes, load, bodies);
-  const forBrowsers = allowMemberOrigins(
-    handler,
-    (origin) => isMemberOrigin(origin, node.memberOrigins()),
-  );
   const source = credentials.certificates.api;
   const server = await listenHttp1({
     where: { host, port },
@@ -135,7 +194,7 @@ export async function serveApi(
       maxConnections: shareFiles(openFileLimit()).api,
     },
     clock,
-    around: node.tracing?.serve,
+    around: node.telemetry?.serve,
     tls: source &&
       {
         source,
@@ -144,75 +203,32 @@ export async function serveApi(
       },
   });
   node.apiStats = () => server.stats();
-  const socket = await openSocket(
+  const socket = await serveSocket(
     config,
-    server,
-    (request) => handler(request, { kind: "socket" }),
-  );
+    (request) => handler.handle(request, { kind: "socket" }),
+  )
+    .catch((error) => {
+      server.close();
+      throw error;
+    });
   return {
     ...server.address,
     async stop(): Promise<void> {
-      load.isStopping = true;
-      await whenIdle(load);
+      const [both, limits] = [[server, socket], {
+        clock,
+        timeoutMs: DRAIN_TIMEOUT_MS,
+      }];
       // shutdown() waits until every response is sent, but also for requests that never complete.
-      const both = [server, socket];
-      if (load.active === 0) {
-        await withinDrain(Promise.all(both.map((one) => one.shutdown())));
+      if (await withTimeout(handler.drain(), limits)) {
+        await withTimeout(
+          Promise.all(both.map((one) => one.shutdown())),
+          limits,
+        );
       }
       await Promise.all(both.map((one) => one.close()));
-      bodies.stop();
+      handler.close();
     },
   };
-}
-
-/** Opens the Unix socket. Closes the TCP listener if that fails. */
-async function openSocket(
-  config: NodeConfig,
-  server: HttpListener,
-  handler: (request: RouteRequest) => Promise<Response>,
-): Promise<SocketServer> {
-  try {
-    return await serveSocket(config, handler);
-  } catch (error) {
-    server.close();
-    throw error;
-  }
-}
-
-/** The requests in flight. */
-interface InFlightRequests {
-  active: number;
-  isStopping: boolean;
-  /** Called when no request is in flight. */
-  onIdle: () => void;
-}
-
-function finishRequest(load: InFlightRequests): void {
-  load.active -= 1;
-  if (load.active === 0) load.onIdle();
-}
-
-async function whenIdle(load: InFlightRequests): Promise<void> {
-  if (load.active === 0) return;
-  const { promise, resolve } = Promise.withResolvers<void>();
-  load.onIdle = resolve;
-  await withinDrain(promise);
-}
-
-/** Waits for `work`, for the drain timeout at most. */
-async function withinDrain(work: Promise<unknown>): Promise<void> {
-  await withTimeout(work, {
-    clock: systemClock(),
-    timeoutMs: DRAIN_TIMEOUT_MS,
-  });
-}
-
-function recorderOf<T>(
-  recorders: ReadonlyMap<Route, T>,
-  route: Route | null,
-  other: T,
-): T {
-  return (route && recorders.get(route)) ?? other;
 }
 
 /** An HTTP server on a Unix socket. */
@@ -226,16 +242,15 @@ interface SocketServer {
 /**
  * Serves the API on its Unix socket. The file mode controls access.
  *
- * @param config The node's configuration.
- * @param handler The request handler.
  * @throws {Error} If another agent listens there, or the socket's group cannot enter the directory.
  */
 export async function serveSocket(
   { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
   handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
-  const gid = socketGroup === null ? null : groupOf(socketGroup);
-  if (gid !== null) await checkDirectoryAccess(path, String(socketGroup), gid);
+  const gid = socketGroup === null
+    ? null
+    : await requireGroup(socketGroup, dirname(path));
   await removeStaleSocket(path);
   const abort = new AbortController();
   const open = async (): Promise<Deno.HttpServer> => {
@@ -304,13 +319,8 @@ function listen(
 
 /** Removes a stale socket left by a previous agent. */
 async function removeStaleSocket(path: string): Promise<void> {
-  let found: Deno.FileInfo;
-  try {
-    found = await Deno.lstat(path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return;
-    throw error;
-  }
+  const found = await nullIfMissing(Deno.lstat(path));
+  if (found === null) return;
   if (!found.isSocket) {
     throw new Error(
       `api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`,
@@ -350,24 +360,17 @@ async function identifyListener(path: string): Promise<string | null> {
   }
 }
 
-function groupOf(name: string): number {
-  const gid = findGroup(name);
-  if (gid !== null) return gid;
-  throw new Error(
-    `api.socket_group is ${name}, and there is no such group: make it, or name another`,
-  );
-}
-
-/** Checks that the socket's group can enter its directory. */
-async function checkDirectoryAccess(
-  path: string,
-  group: string,
-  gid: number,
-): Promise<void> {
-  const directory = dirname(path);
+/** Returns the ID of the socket's group, which must be able to enter the socket's directory. */
+async function requireGroup(group: string, directory: string): Promise<number> {
+  const gid = findGroup(group);
+  if (gid === null) {
+    throw new Error(
+      `api.socket_group is ${group}, and there is no such group: make it, or name another`,
+    );
+  }
   const { mode, gid: own } = await Deno.stat(directory);
   const needed = own === gid ? 0o010 : 0o001;
-  if (((mode ?? 0) & needed) !== 0) return;
+  if (((mode ?? 0) & needed) !== 0) return gid;
   throw new Error(
     `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,
   );
@@ -389,4 +392,23 @@ export function withClusterCheck(node: LocalNode, route: Route): Route {
       );
     },
   };
+}
+
+/** The route that describes all others, and itself. */
+export function openapiRoute(version: string, others: readonly Route[]): Route {
+  let response: RouteResponse | null = null;
+  const route: Route = {
+    method: "GET",
+    path: "/openapi.json",
+    access: "read",
+    summary: "All routes in OpenAPI 3.1",
+    answers: {
+      200: { summary: "The description", schema: { type: "object" } },
+    },
+    handle: async () => {
+      const { openapiOf } = await import("./openapi.ts");
+      return response ??= jsonResponse(openapiOf(version, [...others, route]));
+    },
+  };
+  return route;
 }

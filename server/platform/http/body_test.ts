@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
-import { createDeadlines, systemClock } from "../../../base/mod.ts";
+import { Deadlines, systemClock } from "../../../base/mod.ts";
+import { parseJsonObject } from "./define_route.ts";
 import { Problem } from "./problem.ts";
-import { parseJsonObject, readBodyText } from "./request_handler.ts";
+import { readBodyText } from "./request_handler.ts";
 
 const PATIENCE_MS = 30_000;
 
@@ -10,7 +11,7 @@ async function read(
   request: Request,
   timeoutMs = PATIENCE_MS,
 ): Promise<string> {
-  const deadlines = createDeadlines(systemClock(), timeoutMs);
+  const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
     return await readBodyText(request, 5, deadlines);
   } finally {

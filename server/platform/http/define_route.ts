@@ -1,12 +1,10 @@
 import * as v from "valibot";
-import { invariant } from "../../../base/mod.ts";
+import { isObject } from "../../../base/mod.ts";
 import { byteStringToBytes, textToByteString } from "../../../raft/node/mod.ts";
 import { Problem } from "./problem.ts";
-import { parseJsonObject } from "./request_handler.ts";
 import {
   type BodySpec,
   jsonResponse,
-  type JsonSchema,
   type ResponseSpecs,
   type Route,
   type RouteCall,
@@ -15,7 +13,6 @@ import {
 } from "./route.ts";
 import type { JsonOf } from "./schemas.ts";
 
-const NO_VALUES: Readonly<Record<string, unknown>> = {};
 /** A member ID in a body. */
 export const MEMBER_ID_FIELD = v.pipe(
   v.number(),
@@ -53,19 +50,7 @@ interface RouteInput<P extends Parameters, Q extends Parameters, B> {
 
 /** A route whose handler receives parsed, typed input. */
 interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
-  extends
-    Pick<
-      Route,
-      | "method"
-      | "path"
-      | "access"
-      | "anyContentType"
-      | "isData"
-      | "isForKeys"
-      | "isSecret"
-      | "isDryRun"
-      | "summary"
-    > {
+  extends Omit<Route, "handle"> {
   readonly params?: P;
   readonly query?: Q;
   readonly body?: RouteBody<B>;
@@ -79,7 +64,6 @@ interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
 /**
  * Creates a route that parses its parameters and body according to their descriptions.
  *
- * @param definition The route.
  * @returns The entry for the route table.
  */
 export function defineRoute<
@@ -88,33 +72,29 @@ export function defineRoute<
   B = undefined,
 >(definition: RouteDefinition<P, Q, B>): Route {
   const { params, query, body, handle } = definition;
-  const paramNames = Object.entries(params ?? {});
-  const queryNames = Object.entries(query ?? {});
+  const [readParams, readQuery] = [readerOf(params), readerOf(query)];
   return {
     ...definition,
     handle: (call) =>
       handle({
-        params: readAll(
-          paramNames,
-          (name) => call.params[name] ?? null,
-        ) as ParameterValues<P>,
-        query: readAll(queryNames, (name) =>
-          call.query.get(name)) as ParameterValues<Q>,
+        params: readParams((name) => call.params[name] ?? null),
+        query: readQuery((name) => call.query.get(name)),
         body: body?.read(call.body) as B,
       }, call),
   };
 }
 
-function readAll(
-  parameters: readonly (readonly [string, RouteParameter<unknown>])[],
-  textOf: (name: string) => string | null,
-): Readonly<Record<string, unknown>> {
-  if (parameters.length === 0) return NO_VALUES;
-  const values: Record<string, unknown> = {};
-  for (const [name, parameter] of parameters) {
-    values[name] = parameter.read(name, textOf(name));
-  }
-  return values;
+function readerOf<P extends Parameters>(
+  parameters: P | undefined,
+): (textOf: (name: string) => string | null) => ParameterValues<P> {
+  const entries = Object.entries(parameters ?? {});
+  return (textOf) => {
+    const values: Record<string, unknown> = {};
+    for (const [name, { read }] of entries) {
+      values[name] = read(name, textOf(name));
+    }
+    return values as ParameterValues<P>;
+  };
 }
 
 /** A JSON body that is validated against a schema. */
@@ -122,19 +102,18 @@ export function jsonBody<S extends v.GenericSchema>(
   schema: S,
 ): RouteBody<v.InferOutput<S>> {
   return {
-    schema: jsonSchemaOf(schema),
-    optional: v.safeParse(schema, {}).success,
-    read: (text) => parseBody(schema, text),
+    schema,
+    optional: v.is(schema, {}),
+    read: (text) => {
+      const result = v.safeParse(schema, parseJsonObject(text));
+      if (result.success) return result.output;
+      const details = result.issues.map((issue) =>
+        `${v.getDotPath(issue) ?? "body"}: ${issue.message}`
+      );
+      throw new Problem("bad_request", details.join("; "));
+    },
   };
 }
-
-/** The JSON Schema keyword for each valibot check. */
-const KEYWORDS: ReadonlyMap<string, string> = new Map([
-  ["min_value", "minimum"],
-  ["max_value", "maximum"],
-  ["min_length", "minLength"],
-  ["max_length", "maxLength"],
-]);
 
 /** A body without fields. */
 export const EMPTY_BODY: RouteBody<unknown> = jsonBody(v.strictObject({}));
@@ -152,8 +131,9 @@ export function integerParameter(
   summary: string,
   bounds: Bounds = {},
 ): RouteParameter<number> {
+  const { min = 0, max } = bounds;
   return {
-    schema: numberSchema(bounds),
+    schema: { type: "integer", minimum: min, maximum: max },
     summary,
     required: true,
     read: (name, text) => parseIntegerParameter(name, text ?? "", bounds),
@@ -164,23 +144,14 @@ export function integerParameter(
 export function optionalIntegerParameter<T extends number | null>(
   fallback: T,
   summary: string,
-  bounds: Bounds = {},
+  bounds?: Bounds,
 ): RouteParameter<number | T> {
-  const schema = numberSchema(bounds);
+  const { schema, read } = integerParameter(summary, bounds);
   return {
-    schema: fallback === null ? schema : { ...schema, default: fallback },
+    schema: { ...schema, default: fallback ?? undefined },
     summary,
     required: false,
-    read: (name, text) =>
-      text === null ? fallback : parseIntegerParameter(name, text, bounds),
-  };
-}
-
-function numberSchema({ min = 0, max }: Bounds): Record<string, unknown> {
-  return {
-    type: "integer",
-    minimum: min,
-    ...(max === undefined ? {} : { maximum: max }),
+    read: (name, text) => text === null ? fallback : read(name, text),
   };
 }
 
@@ -190,7 +161,14 @@ export function booleanParameter(summary: string): RouteParameter<boolean> {
     schema: { enum: ["true", "false", ""], default: "false" },
     summary,
     required: false,
-    read: parseBooleanParameter,
+    read: (name, text) => {
+      if (text === null || text === "false") return false;
+      if (text === "true" || text === "") return true;
+      throw new Problem(
+        "bad_request",
+        `${name}: "${text}" is not true or false`,
+      );
+    },
   };
 }
 
@@ -204,7 +182,7 @@ export function stringParameter(
 }
 
 /** A member ID in a path. */
-export const MEMBER_ID_PARAMETER: RouteParameter<number> = integerParameter(
+export const MEMBER_ID_PARAMETER = integerParameter(
   "The member's number",
   {
     min: 1,
@@ -217,7 +195,7 @@ export function jsonAnswers(
   schema: v.GenericSchema & { readonly description: string },
   statuses: readonly number[] = [200],
 ): ResponseSpecs {
-  const spec = { summary: schema.description, schema: jsonSchemaOf(schema) };
+  const spec = { summary: schema.description, schema };
   return Object.fromEntries(statuses.map((status) => [status, spec]));
 }
 
@@ -231,31 +209,30 @@ export function respondWith<S extends v.GenericSchema>(
 }
 
 /**
- * Checks a body against a schema; every error names its field.
+ * Parses a JSON object.
  *
- * @param schema The schema.
- * @param body The body as text.
- * @returns The parsed body.
- * @throws {Problem} If the body is invalid.
+ * @param text The body; an empty one counts as `{}`.
+ * @throws {Problem} If the body is not a JSON object.
  */
-function parseBody<S extends v.GenericSchema>(
-  schema: S,
-  body: string,
-): v.InferOutput<S> {
-  const result = v.safeParse(schema, parseJsonObject(body));
-  if (result.success) return result.output;
-  const details = result.issues.map((issue) =>
-    `${v.getDotPath(issue) ?? "body"}: ${issue.message}`
-  );
-  throw new Problem("bad_request", details.join("; "));
+export function parseJsonObject(text: string): Record<string, unknown> {
+  if (text === "") return {};
+  let value: unknown;
+  try {
+    value = JSON.parse(text);
+  } catch {
+    throw new Problem("bad_request", "The body is not JSON");
+  }
+  if (!isObject(value)) {
+    throw new Problem("bad_request", "The body is not a JSON object");
+  }
+  return value;
 }
 
 /** Parses an integer in a query or path. */
 export function parseIntegerParameter(
   name: string,
   text: string,
-  { min = 0, max = Number.MAX_SAFE_INTEGER }: { min?: number; max?: number } =
-    {},
+  { min = 0, max = Number.MAX_SAFE_INTEGER }: Bounds = {},
 ): number {
   const value = /^\d{1,16}$/.test(text) ? Number(text) : NaN;
   if (value >= min && value <= max) return value;
@@ -263,16 +240,6 @@ export function parseIntegerParameter(
     "bad_request",
     `${name}: "${text}" is no whole number from ${min} to ${max}`,
   );
-}
-
-/** Parses a boolean in a query; false if absent. */
-function parseBooleanParameter(
-  name: string,
-  text: string | null,
-): boolean {
-  if (text === null || text === "false") return false;
-  if (text === "true" || text === "") return true;
-  throw new Problem("bad_request", `${name}: "${text}" is not true or false`);
 }
 
 /** Converts a field given as text or base64 to a byte string; undefined if both are absent. */
@@ -311,114 +278,4 @@ export function bytesToJson(
   } catch {
     return { [`${name}_base64`]: btoa(bytes) };
   }
-}
-
-/** The properties of a valibot schema that the conversion reads. */
-interface SchemaView {
-  readonly type: string;
-  readonly description?: string;
-  readonly entries?: Readonly<Record<string, SchemaView>>;
-  readonly wrapped?: SchemaView;
-  readonly item?: SchemaView;
-  readonly value?: SchemaView;
-  readonly options?: readonly unknown[];
-  readonly literal?: unknown;
-  readonly default?: unknown;
-  readonly pipe?: readonly StepView[];
-}
-
-interface StepView {
-  readonly kind: string;
-  readonly type: string;
-  readonly requirement?: unknown;
-}
-
-/**
- * Converts a valibot schema to JSON Schema.
- *
- * @param schema The schema; only kinds that the API's tables use.
- * @returns The JSON Schema of the accepted input.
- */
-export function jsonSchemaOf(schema: v.GenericSchema): JsonSchema {
-  return convert(schema as unknown as SchemaView);
-}
-
-function convert(schema: SchemaView): JsonSchema {
-  const { description } = schema;
-  const base: JsonSchema = {
-    ...convertType(schema),
-    ...(description ? { description } : {}),
-  };
-  const steps = (schema.pipe ?? []).filter(({ kind }) => kind !== "schema");
-  return steps.reduce((made, step) => ({ ...made, ...keywordOf(step) }), base);
-}
-
-function convertType(schema: SchemaView): JsonSchema {
-  switch (schema.type) {
-    case "string":
-    case "number":
-    case "boolean":
-    case "null":
-      return { type: schema.type };
-    case "unknown":
-      return {};
-    case "literal":
-      return { const: schema.literal };
-    case "picklist":
-      return { enum: schema.options };
-    case "object":
-    case "loose_object":
-      return convertObject(schema);
-    case "strict_object":
-      return { ...convertObject(schema), additionalProperties: false };
-    case "array":
-      return { type: "array", items: inner(schema.item) };
-    case "record":
-      return { type: "object", additionalProperties: inner(schema.value) };
-    case "nullable":
-      return { anyOf: [inner(schema.wrapped), { type: "null" }] };
-    case "variant":
-    case "union":
-      return {
-        anyOf: (schema.options ?? []).map((one) => convert(viewOf(one))),
-      };
-    case "optional":
-      return schema.default === undefined
-        ? inner(schema.wrapped)
-        : { ...inner(schema.wrapped), default: schema.default };
-    default:
-      invariant(false, `a schema of type ${schema.type} has no JSON Schema`);
-  }
-}
-
-function convertObject({ entries = {} }: SchemaView): JsonSchema {
-  const required = Object.keys(entries).filter((name) =>
-    entries[name]?.type !== "optional"
-  );
-  const properties = Object.fromEntries(
-    Object.entries(entries).map(([name, entry]) => [name, convert(entry)]),
-  );
-  return {
-    type: "object",
-    properties,
-    ...(required.length > 0 ? { required } : {}),
-  };
-}
-
-function keywordOf({ type, requirement }: StepView): JsonSchema {
-  if (type === "integer") return { type: "integer" };
-  if (type === "non_empty") return { minLength: 1 };
-  if (requirement instanceof RegExp) return { pattern: requirement.source };
-  const keyword = KEYWORDS.get(type);
-  invariant(keyword !== undefined, `the check ${type} has no JSON Schema`);
-  return { [keyword]: requirement };
-}
-
-function inner(schema: SchemaView | undefined): JsonSchema {
-  invariant(schema !== undefined, "a schema around another one has it");
-  return convert(schema);
-}
-
-function viewOf(schema: unknown): SchemaView {
-  return schema as SchemaView;
 }

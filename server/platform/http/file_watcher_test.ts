@@ -1,9 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { Clock } from "../../../base/mod.ts";
-import { watchFiles } from "./tls_store.ts";
-
-/** Time that stands still: tests look by themselves. */
-const STILL: Clock = { nowMs: () => 0, after: () => ({ cancel: () => {} }) };
+import { FileWatcher } from "./tls.ts";
 
 /** What is read look by look (an error's text begins with "!"), and what is told of it. */
 const CASES: [what: string, reads: string[], told: string[]][] = [
@@ -26,22 +22,20 @@ const CASES: [what: string, reads: string[], told: string[]][] = [
 ];
 
 for (const [what, reads, told] of CASES) {
-  Deno.test(`watchFiles() of ${what} tells ${told.join(", ") || "nothing"}`, async () => {
+  Deno.test(`a watcher of ${what} tells ${told.join(", ") || "nothing"}`, async () => {
     const heard: string[] = [];
     let at = 0;
-    const renewal = watchFiles({
-      clock: STILL,
-      initial: "old",
-      read: () => {
+    const renewal = new FileWatcher(
+      "old",
+      () => {
         const text = reads[at++] ?? "";
         return text.startsWith("!")
           ? Promise.reject(new Error(text.slice(1)))
           : Promise.resolve(text);
       },
-      isSame: (a, b) => a === b,
-      take: (value) => heard.push(`took ${value}`),
-      failed: (why) => heard.push(`failed ${why}`),
-    });
+      (why) => heard.push(`failed ${why}`),
+    );
+    renewal.onChange(() => heard.push(`took ${renewal.current()}`));
     for (let look = 0; look < reads.length; look++) await renewal.poll();
     await renewal.stop();
     assertEquals(heard, told);

@@ -19,7 +19,7 @@ import {
   type HttpListenerStats,
 } from "./connection_table.ts";
 import type { RouteRequest } from "./route.ts";
-import type { TlsSource } from "./tls_store.ts";
+import type { TlsSource } from "./tls.ts";
 
 /** The first byte of a TLS handshake record. No HTTP request starts with it. */
 const TLS_HANDSHAKE = 0x16;

@@ -1,60 +1,53 @@
+/**
+ * Describes the routes in OpenAPI 3.1. It is imported only when the document is asked for.
+ *
+ * @module
+ */
+import { toJsonSchema } from "@valibot/to-json-schema";
 import * as v from "valibot";
-import { defineRoute, jsonSchemaOf } from "./define_route.ts";
 import { PROBLEM_STATUS } from "./problem.ts";
-import {
-  jsonResponse,
-  type JsonSchema,
-  type ResponseSpec,
-  type Route,
-} from "./route.ts";
+import type { BodySchema, JsonSchema, ResponseSpecs, Route } from "./route.ts";
 import { PROBLEM_RESPONSE } from "./schemas.ts";
 
-/** The path of the OpenAPI document. */
-const OPENAPI_PATH = "/openapi.json";
+const ANY_JSON: ResponseSpecs = { 200: { summary: "Done", schema: {} } };
 
-const ANY_JSON: ResponseSpec = { summary: "Done", schema: {} };
-const PROBLEM = { $ref: "#/components/responses/problem" };
-
-/**
- * The route that describes all others, and itself.
- *
- * @param version The program's version.
- * @param others All other routes.
- */
-export function openapiRoute(version: string, others: readonly Route[]): Route {
-  const route = defineRoute({
-    method: "GET",
-    path: OPENAPI_PATH,
-    access: "read",
-    summary: "All routes in OpenAPI 3.1",
-    answers: {
-      200: { summary: "The description", schema: { type: "object" } },
-    },
-    handle: () => {
-      text ??= openapiOf(version, [...others, route]);
-      return jsonResponse(text);
-    },
-  });
-  let text: JsonSchema | null = null;
-  return route;
+function isValibot(schema: BodySchema): schema is v.GenericSchema {
+  return "~run" in schema;
 }
 
-/**
- * Describes routes in OpenAPI 3.1.
- *
- * @param version The program's version.
- * @param routes The table that also routes and validates.
- */
-function openapiOf(
+/** The JSON Schema of what a schema accepts. */
+export function jsonSchemaOf(schema: BodySchema): JsonSchema {
+  if (!isValibot(schema)) return schema;
+  const converted = toJsonSchema(schema, {
+    target: "draft-2020-12",
+    // Leave out the keywords that say nothing new, and write all alternatives in one way.
+    overrideSchema: ({ jsonSchema: { oneOf, propertyNames: _, ...kept } }) => {
+      if (kept.enum) delete kept.type;
+      if (kept.required?.length === 0) delete kept.required;
+      return oneOf ? { anyOf: oneOf } : kept;
+    },
+  });
+  delete converted.$schema;
+  return { ...converted };
+}
+
+/** `routes` is the table that also routes and validates. */
+export function openapiOf(
   version: string,
   routes: readonly Route[],
 ): JsonSchema {
   const paths: Record<string, Record<string, JsonSchema>> = {};
   for (const route of routes) {
-    const path = templateOf(route.path);
-    const operations = paths[path] ??= {};
+    // OpenAPI path parameters cannot contain slashes, so `:key*` becomes a parameter with escaped slashes.
+    const operations = paths[route.path.replaceAll(/:(\w+)\*?/g, "{$1}")] ??=
+      {};
     operations[route.method.toLowerCase()] = operationOf(route);
   }
+  const { entries } = PROBLEM_RESPONSE;
+  const code = v.union([
+    v.picklist(Object.keys(PROBLEM_STATUS)),
+    entries.status,
+  ]);
   return {
     openapi: "3.1.0",
     info: {
@@ -66,94 +59,72 @@ function openapiOf(
     paths,
     components: {
       securitySchemes: { token: { type: "http", scheme: "bearer" } },
-      schemas: { problem: problemSchema() },
+      schemas: { problem: jsonSchemaOf(v.object({ ...entries, code })) },
       responses: {
         problem: {
           description: "A problem (RFC 9457)",
-          content: {
-            "application/problem+json": {
-              schema: { $ref: "#/components/schemas/problem" },
-            },
-          },
+          content: contentOf(
+            { $ref: "#/components/schemas/problem" },
+            "application/problem+json",
+          ),
         },
       },
     },
   };
 }
 
-/** OpenAPI path parameters cannot contain slashes, so `:key*` becomes a parameter with escaped slashes. */
-function templateOf(path: string): string {
-  return path.replaceAll(/:(\w+)\*?/g, "{$1}");
+function contentOf(
+  schema: BodySchema | null,
+  type = "application/json",
+): JsonSchema {
+  return { [type]: { schema: jsonSchemaOf(schema ?? { type: "string" }) } };
 }
 
-function operationOf(route: Route): JsonSchema {
-  const answers = route.answers ?? { 200: ANY_JSON };
-  return {
-    operationId: operationIdOf(route),
-    summary: route.summary,
-    // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
-    security: route.access === "open" ? [] : [{ token: [] }, {}],
-    ...parametersOf(route),
-    ...bodyOf(route),
-    responses: {
-      ...Object.fromEntries(
-        Object.entries(answers).map(([status, shape]) => [
-          status,
-          responseOf(shape),
-        ]),
-      ),
-      default: PROBLEM,
-    },
-  };
-}
-
-function operationIdOf({ method, path }: Route): string {
-  const words = path.replaceAll(/[:*]/g, "").match(/\w+/g) ?? [];
-  return [method.toLowerCase(), ...words].join("_");
-}
-
-function parametersOf(route: Route): JsonSchema {
-  const inPath = [...route.path.matchAll(/:(\w+)/g)].map(([, name = ""]) => ({
-    name,
-    in: "path",
-    required: true,
-    description: route.params?.[name]?.summary ?? name,
-    schema: route.params?.[name]?.schema ?? { type: "string" },
-  }));
-  const inQuery = Object.entries(route.query ?? {}).map(([name, shape]) => ({
-    name,
-    in: "query",
-    required: shape.required,
-    description: shape.summary,
-    schema: shape.schema,
-  }));
-  const parameters = [...inPath, ...inQuery];
-  return parameters.length > 0 ? { parameters } : {};
-}
-
-function bodyOf({ body }: Route): JsonSchema {
-  if (!body) return {};
-  return {
-    requestBody: {
-      required: !body.optional,
-      content: { "application/json": { schema: body.schema } },
-    },
-  };
-}
-
-function responseOf(shape: ResponseSpec): JsonSchema {
-  const { summary, contentType = "application/json", schema } = shape;
-  return {
-    description: summary,
-    content: { [contentType]: { schema: schema ?? { type: "string" } } },
-  };
-}
-
-function problemSchema(): JsonSchema {
-  const { entries } = PROBLEM_RESPONSE;
-  const code = v.union([
-    v.picklist(Object.keys(PROBLEM_STATUS)),
-    entries.status,
+function operationOf(
+  {
+    method,
+    path,
+    summary,
+    access,
+    params,
+    query = {},
+    body,
+    answers = ANY_JSON,
+  }: Route,
+): JsonSchema {
+  const parameters = [
+    ...path.matchAll(/:(\w+)/g).map(([, name = ""]) => ({
+      name,
+      in: "path",
+      required: true,
+      description: params?.[name]?.summary ?? name,
+      schema: params?.[name]?.schema ?? { type: "string" },
+    })),
+    ...Object.entries(query).map(([name, { required, summary, schema }]) => ({
+      name,
+      in: "query",
+      required,
+      description: summary,
+      schema,
+    })),
+  ];
+  const responses = Object.entries(answers).map((
+    [status, { summary, schema, contentType }],
+  ) => [
+    status,
+    { description: summary, content: contentOf(schema, contentType) },
   ]);
-  return jsonSchemaOf(v.object({ ...entries, code }));
+  return {
+    operationId: [method.toLowerCase(), ...path.match(/\w+/g) ?? []].join("_"),
+    summary,
+    // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
+    security: access === "open" ? [] : [{ token: [] }, {}],
+    ...parameters.length > 0 && { parameters },
+    requestBody: body &&
+      { required: !body.optional, content: contentOf(body.schema) },
+    responses: {
+      ...Object.fromEntries(responses),
+      default: { $ref: "#/components/responses/problem" },
+    },
+  };
 }

@@ -8,7 +8,7 @@ import {
 import { FOREIGN_ROUTE_SAMPLES } from "../../../tests/kits/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import { jsonSchemaOf } from "./define_route.ts";
+import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute, type JsonSchema } from "./route.ts";
 
 const { routes: ROUTES } = await idleNode();

@@ -25,33 +25,8 @@ const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set([
 /** The size of a short digest. It is part of the format of log entries. */
 export const DIGEST_BYTES = 16;
 
-/** The machine-readable error code of a failed request. */
-export type ProblemCode =
-  | "bad_request"
-  | "unauthorized"
-  | "forbidden"
-  | "not_found"
-  | "method_not_allowed"
-  | "request_timeout"
-  | "conflict"
-  | "compacted"
-  | "precondition_failed"
-  | "too_large"
-  | "unsupported_media_type"
-  | "key_reused"
-  | "bad_time"
-  | "busy"
-  | "internal"
-  | "not_leader"
-  | "no_quorum"
-  | "stopping"
-  | "not_done"
-  | "outcome_unknown";
-
 /** The status and title of every problem. */
-export const PROBLEM_STATUS: Readonly<
-  Record<ProblemCode, readonly [number, string]>
-> = {
+export const PROBLEM_STATUS = {
   bad_request: [400, "Bad Request"],
   unauthorized: [401, "Unauthorized"],
   forbidden: [403, "Forbidden"],
@@ -72,7 +47,10 @@ export const PROBLEM_STATUS: Readonly<
   stopping: [503, "Service Unavailable"],
   not_done: [503, "Service Unavailable"],
   outcome_unknown: [504, "Gateway Timeout"],
-};
+} as const;
+
+/** The machine-readable error code of a failed request. */
+export type ProblemCode = keyof typeof PROBLEM_STATUS;
 
 /** The optional parts of a problem. */
 interface ProblemOptions extends ErrorOptions {
@@ -95,7 +73,6 @@ export class Problem extends Error {
   /**
    * Makes a problem.
    *
-   * @param code The error code.
    * @param detail What happened, to what, and what to do.
    * @param options Additional fields and headers of the response.
    */
@@ -111,37 +88,9 @@ export class Problem extends Error {
   }
 }
 
-/**
- * Creates the response for a problem (RFC 9457).
- *
- * @param problem The problem.
- * @param requestId The request's id.
- * @param leader The leader and its API address, as a hint for the client.
- */
-export function problemResponse(
-  problem: Problem,
-  requestId: string,
-  leader: { readonly id: number; readonly api: string } | null,
-): Response {
-  const [status, title] = PROBLEM_STATUS[problem.code];
-  const body = {
-    type: "about:blank",
-    title,
-    status,
-    code: problem.code,
-    detail: problem.message,
-    request_id: requestId,
-    ...(leader ? { leader } : {}),
-    ...problem.options.extra,
-  };
-  return new Response(`${JSON.stringify(body)}\n`, {
-    status,
-    headers: {
-      "content-type": "application/problem+json",
-      "x-request-id": requestId,
-      ...problem.options.headers,
-    },
-  });
+/** A request over a limit, which the client may repeat in a second. */
+export function busyProblem(detail: string): Problem {
+  return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
 
 /** One of {@linkcode RIGHTS}. */
@@ -179,7 +128,6 @@ export interface CallerIdentity {
 /**
  * Whether a caller has a right.
  *
- * @param identity The caller.
  * @param right The right; each includes those before it.
  */
 export function hasRight(
@@ -244,17 +192,17 @@ interface CallDeadlineOptions {
 export function createCallDeadline(
   { nowMs, endMs, signal, id }: CallDeadlineOptions,
 ): CallDeadline {
-  let goesOn = false;
+  let hasCommitted = false;
   return {
     remainingMs(): number {
-      if (goesOn) return Infinity;
+      if (hasCommitted) return Infinity;
       return signal?.aborted ? 0 : Math.max(endMs - nowMs(), 0);
     },
     markCommitted(): void {
-      goesOn = true;
+      hasCommitted = true;
     },
-    hasCommitted: () => goesOn,
-    key: () => goesOn || id === null ? null : shortDigestOf(id),
+    hasCommitted: () => hasCommitted,
+    key: () => hasCommitted || id === null ? null : shortDigestOf(id),
   };
 }
 
@@ -271,7 +219,6 @@ export function proposeLimitsFor(
 /**
  * Refuses to start work that the client no longer waits for.
  *
- * @param end The call's deadline.
  * @throws {Problem} If the deadline has passed.
  */
 export function requireTimeLeft(end: CallDeadline): void {
@@ -282,12 +229,7 @@ export function requireTimeLeft(end: CallDeadline): void {
   );
 }
 
-/**
- * Converts the problem of one step to the problem of the whole call.
- *
- * @param problem The step's problem.
- * @param end The call's deadline.
- */
+/** Converts the problem of one step to the problem of the whole call. */
 export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
   if (!end.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) {
     return problem;
@@ -302,7 +244,6 @@ export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
 /**
  * Reads the client's timeout.
  *
- * @param request The request.
  * @returns Milliseconds; Infinity without the header.
  * @throws {Problem} If the header is not a number.
  */
@@ -319,22 +260,4 @@ export function clientTimeoutOf({ headers }: Pick<Request, "headers">): number {
 /** Hashes a text to 16 bytes. Idempotency keys are stored in this form. */
 export function shortDigestOf(text: string): Uint8Array {
   return createHash("sha256").update(text).digest().subarray(0, DIGEST_BYTES);
-}
-
-/**
- * Reads the Idempotency-Key header.
- *
- * @param request The request.
- * @returns The key; null without the header.
- * @throws {Problem} If the key is invalid.
- */
-export function idempotencyKeyOf(
-  { headers }: Pick<Request, "headers">,
-): string | null {
-  const id = headers.get("idempotency-key");
-  if (id === null || /^[\x21-\x7e]{1,128}$/.test(id)) return id;
-  throw new Problem(
-    "bad_request",
-    "Idempotency-Key must be 1 to 128 visible ASCII characters",
-  );
 }

@@ -1,14 +1,13 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { createDeadlines, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
-import { type AuditedCall, createAuditLog } from "../observe/audit.ts";
+import { type AuditedCall, AuditTrail } from "../observe/audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
 import { Problem } from "./problem.ts";
 import {
-  createRequestHandler,
+  RequestHandler,
   type RequestHandlerOptions,
 } from "./request_handler.ts";
-import { createHttpRouteTable, jsonResponse, type Route } from "./route.ts";
+import { jsonResponse, type Route } from "./route.ts";
 
 type Handle = Route["handle"];
 type Handler = (request: Request) => Promise<Response>;
@@ -31,36 +30,35 @@ function handlerOf(
   handle: Handle,
   options: Partial<RequestHandlerOptions> = {},
   from: RequestSource = { kind: "socket" },
+  isStopping = false,
 ): Handler {
   const route = (
     method: Route["method"],
     access: Route["access"],
   ): Route => ({ method, path: "/a", access, summary: "", handle });
-  const bodies = createDeadlines(systemClock(), 30_000);
-  const handler = createRequestHandler({
-    table: createHttpRouteTable([
+  const handler = new RequestHandler({
+    routes: [
       route("GET", "read"),
       route("POST", "operate"),
       { ...route("GET", "open"), path: "/open" },
-    ]),
+    ],
     rules: RULES,
     maxBodyBytes: 10,
-    bodies,
     maxRequests: 2,
-    isStopping: () => false,
     apiOf: (id) => `api-${id}`,
     begin: () => {},
     observe: () => {},
-    audit: createAuditLog("off"),
+    audit: new AuditTrail("off"),
     onError: () => {},
     nowMs: () => 0,
     ...options,
   });
+  if (isStopping) void handler.drain();
   return async (request) => {
     try {
-      return await handler(request, from);
+      return await handler.handle(request, from);
     } finally {
-      bodies.stop();
+      handler.close();
     }
   };
 }
@@ -228,7 +226,12 @@ Deno.test("more requests at once than allowed are refused as busy, and later one
 });
 
 Deno.test("a node that stops answers health only", async () => {
-  const handler = handlerOf(() => jsonResponse({}), { isStopping: () => true });
+  const handler = handlerOf(
+    () => jsonResponse({}),
+    {},
+    { kind: "socket" },
+    true,
+  );
   const refused = await handler(post("{}"));
   assertEquals([refused.status, (await refused.json()).code], [
     503,

@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import type { GenericSchema } from "valibot";
 import type { CallDeadline, CallerIdentity, RouteAccess } from "./problem.ts";
 
 const NO_PARAMS: Readonly<Record<string, string>> = {};
@@ -29,6 +30,9 @@ export interface RouteCall {
 /** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
 export type JsonSchema = Readonly<Record<string, unknown>>;
 
+/** A valibot schema is converted only when the OpenAPI document is asked for. */
+export type BodySchema = JsonSchema | GenericSchema;
+
 /** Describes a path or query parameter. */
 export interface RouteParameterSpec {
   readonly schema: JsonSchema;
@@ -39,18 +43,18 @@ export interface RouteParameterSpec {
 
 /** Describes a request body. */
 export interface BodySpec {
-  readonly schema: JsonSchema;
+  readonly schema: BodySchema;
   /** Whether the body may be omitted, which counts as `{}`. */
   readonly optional: boolean;
 }
 
 /** Describes the response for one HTTP status. */
-export interface ResponseSpec {
+interface ResponseSpec {
   readonly summary: string;
   /** @default {"application/json"} */
   readonly contentType?: string;
   /** The schema of the body; null if it is not JSON. */
-  readonly schema: JsonSchema | null;
+  readonly schema: BodySchema | null;
 }
 
 /** Responses by HTTP status. */
@@ -109,73 +113,47 @@ export type RouteMatch =
   | { readonly kind: "other_methods"; readonly allow: readonly string[] }
   | { readonly kind: "none" };
 
-/** Finds routes. */
-export interface HttpRouteTable {
-  readonly routes: readonly Route[];
-  find(method: string, path: string): RouteMatch;
-}
+/** Finds routes; the first match wins. `HEAD` matches all `GET` routes, and `OPTIONS` the unauthenticated ones. */
+export class RouteTable {
+  /** The routes without parameters, by method and path. */
+  readonly #exact = new Map<string, Route>();
+  readonly #patterns: {
+    readonly route: Route;
+    readonly parts: readonly string[];
+  }[] = [];
 
-interface Pattern {
-  readonly route: Route;
-  readonly parts: readonly string[];
-}
-
-/**
- * Creates a route table. Paths without parameters are looked up in a map. `HEAD` matches all `GET` routes, and
- * `OPTIONS` the unauthenticated ones.
- *
- * @param routes The routes; the first match wins.
- */
-export function createHttpRouteTable(routes: readonly Route[]): HttpRouteTable {
-  const exact = new Map<string, Route>();
-  const patterns: Pattern[] = [];
-  for (const route of routes) {
-    if (!route.path.includes(":")) {
-      exact.set(`${route.method} ${route.path}`, route);
-    } else patterns.push({ route, parts: route.path.split("/") });
+  constructor(routes: readonly Route[]) {
+    for (const route of routes) {
+      if (route.path.includes(":")) {
+        this.#patterns.push({ route, parts: route.path.split("/") });
+      } else this.#exact.set(`${route.method} ${route.path}`, route);
+    }
   }
-  return {
-    routes,
-    find(method, path): RouteMatch {
-      const wanted = method === "HEAD" ? "GET" : method;
-      const route = exact.get(`${wanted} ${path}`) ??
-        openRoute(exact, method, path);
-      if (route) return { kind: "route", route, params: NO_PARAMS };
-      return findPattern(routes, patterns, wanted, path);
-    },
-  };
-}
 
-/** Load balancers use OPTIONS for health checks by default. */
-function openRoute(
-  exact: ReadonlyMap<string, Route>,
-  method: string,
-  path: string,
-): Route | null {
-  const route = method === "OPTIONS" ? exact.get(`GET ${path}`) : undefined;
-  return route?.access === "open" ? route : null;
-}
-
-function findPattern(
-  routes: readonly Route[],
-  patterns: readonly Pattern[],
-  method: string,
-  path: string,
-): RouteMatch {
-  const parts = path.split("/");
-  const allow = new Set<string>();
-  for (const { route } of patterns.filter((p) => paramsOf(p.parts, parts))) {
-    allow.add(route.method);
+  find(method: string, path: string): RouteMatch {
+    const wanted = method === "HEAD" ? "GET" : method;
+    // Load balancers use OPTIONS for health checks by default.
+    const exact = this.#exact.get(
+      `${method === "OPTIONS" ? "GET" : wanted} ${path}`,
+    );
+    if (exact && (method !== "OPTIONS" || exact.access === "open")) {
+      return { kind: "route", route: exact, params: NO_PARAMS };
+    }
+    const actual = path.split("/");
+    const allow = new Set<string>();
+    for (const { route, parts } of this.#patterns) {
+      const params = paramsOf(parts, actual);
+      if (!params) continue;
+      if (route.method === wanted) return { kind: "route", route, params };
+      allow.add(route.method);
+    }
+    for (const route of this.#exact.values()) {
+      if (route.path === path) allow.add(route.method);
+    }
+    if (allow.size === 0) return { kind: "none" };
+    if (allow.has("GET")) allow.add("HEAD");
+    return { kind: "other_methods", allow: [...allow].sort() };
   }
-  for (const route of routes) if (route.path === path) allow.add(route.method);
-  for (const pattern of patterns) {
-    if (pattern.route.method !== method) continue;
-    const params = paramsOf(pattern.parts, parts);
-    if (params) return { kind: "route", route: pattern.route, params };
-  }
-  if (allow.size === 0) return { kind: "none" };
-  if (allow.has("GET")) allow.add("HEAD");
-  return { kind: "other_methods", allow: [...allow].sort() };
 }
 
 function paramsOf(
@@ -184,32 +162,23 @@ function paramsOf(
 ): Record<string, string> | null {
   const params: Record<string, string> = {};
   for (const [i, part] of pattern.entries()) {
-    if (part.startsWith(":") && part.endsWith("*")) {
-      const rest = parts.slice(i).join("/");
-      return rest === "" ? null : decodeParam(params, part.slice(1, -1), rest);
-    }
-    const actual = parts[i];
-    if (actual === undefined) return null;
     if (!part.startsWith(":")) {
-      if (part !== actual) return null;
-    } else if (actual === "" || !decodeParam(params, part.slice(1), actual)) {
+      if (part !== parts[i]) return null;
+      continue;
+    }
+    const isRest = part.endsWith("*");
+    const encoded = isRest ? parts.slice(i).join("/") : parts[i];
+    if (!encoded) return null;
+    try {
+      params[part.slice(1, isRest ? -1 : undefined)] = decodeURIComponent(
+        encoded,
+      );
+    } catch {
       return null;
     }
+    if (isRest) return params;
   }
   return parts.length === pattern.length ? params : null;
-}
-
-function decodeParam(
-  params: Record<string, string>,
-  name: string,
-  encoded: string,
-): Record<string, string> | null {
-  try {
-    params[name] = decodeURIComponent(encoded);
-    return params;
-  } catch {
-    return null;
-  }
 }
 
 /**
@@ -226,12 +195,7 @@ export interface RouteResponse {
   readonly stream?: ReadableStream<Uint8Array>;
 }
 
-/**
- * Creates a JSON response.
- *
- * @param value The body.
- * @param status The HTTP status.
- */
+/** Creates a JSON response. */
 export function jsonResponse(value: unknown, status = 200): RouteResponse {
   const text = `${JSON.stringify(value)}\n`;
   return { status, contentType: "application/json", text };
@@ -239,34 +203,18 @@ export function jsonResponse(value: unknown, status = 200): RouteResponse {
 
 /** Converts a handler's result to a `Response`. */
 export function toHttpResponse(
-  answer: RouteResponse,
+  { status, contentType, text, headers, stream }: RouteResponse,
   requestId: string,
 ): Response {
-  if (answer.stream) return streamResponse(answer, answer.stream, requestId);
-  return new Response(answer.text, {
-    status: answer.status,
-    headers: {
-      "content-type": answer.contentType,
-      "content-length": String(Buffer.byteLength(answer.text)),
-      "x-request-id": requestId,
-      ...answer.headers,
-    },
-  });
-}
-
-function streamResponse(
-  { status, contentType }: RouteResponse,
-  stream: ReadableStream<Uint8Array>,
-  requestId: string,
-): Response {
-  return new Response(stream, {
+  return new Response(stream ?? text, {
     status,
     headers: {
       "content-type": contentType,
       "x-request-id": requestId,
-      // Proxies must neither cache nor buffer the stream.
-      "cache-control": "no-store",
-      "x-accel-buffering": "no",
+      // Proxies must neither cache nor buffer a stream.
+      ...stream
+        ? { "cache-control": "no-store", "x-accel-buffering": "no" }
+        : { "content-length": String(Buffer.byteLength(text)), ...headers },
     },
   });
 }

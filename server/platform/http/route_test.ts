@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
 import {
-  createHttpRouteTable,
   jsonResponse,
   type Route,
   type RouteResponse,
+  RouteTable,
 } from "./route.ts";
 
 function route(method: Route["method"], path: string): Route {
@@ -11,7 +11,7 @@ function route(method: Route["method"], path: string): Route {
   return { method, path, access: "open", summary: path, handle };
 }
 
-const TABLE = createHttpRouteTable([
+const TABLE = new RouteTable([
   route("GET", "/v1/log"),
   route("POST", "/v1/log"),
   route("GET", "/v1/log/wait"),

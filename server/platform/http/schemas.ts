@@ -25,23 +25,32 @@ type DeepReadonly<T> = { readonly [K in keyof T]: DeepReadonly<T[K]> };
 /** The type of the JSON that a schema describes. */
 export type JsonOf<S extends v.GenericSchema> = DeepReadonly<v.InferOutput<S>>;
 
+type Described<S extends v.GenericSchema> =
+  & v.SchemaWithPipe<
+    readonly [S, v.DescriptionAction<v.InferOutput<S>, string>]
+  >
+  & { readonly description: string };
+
 /** Adds the text that OpenAPI and `docs/api.md` show for a field. */
 export function described<S extends v.GenericSchema>(
   schema: S,
   description: string,
-): S & { readonly description: string } {
-  return { ...schema, description };
+): Described<S> {
+  return Object.assign(v.pipe(schema, v.description(description)), {
+    description,
+  });
 }
 
 /** Describes the body of a response. */
 export function responseSchema<E extends v.ObjectEntries>(
   description: string,
   entries: E,
-): v.ObjectSchema<E, undefined> & { readonly description: string } {
+): Described<v.ObjectSchema<E, undefined>> {
   return described(v.object(entries), description);
 }
 
-export const PROBLEM_RESPONSE = responseSchema("A problem (RFC 9457)", {
+/** A problem (RFC 9457). */
+export const PROBLEM_RESPONSE = v.object({
   type: v.string(),
   title: v.string(),
   status: UINT,

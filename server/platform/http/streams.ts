@@ -1,6 +1,6 @@
 import { createWaker, systemClock } from "../../../base/mod.ts";
 import type { EventJournal, NodeEvent } from "../observe/event_journal.ts";
-import { Problem } from "./problem.ts";
+import { busyProblem } from "./problem.ts";
 
 /** The interval of keep-alive messages to a subscriber. */
 const KEEP_ALIVE_INTERVAL_MS = 5000;
@@ -117,87 +117,56 @@ interface EventStreamOptions<T> {
 }
 
 /** Serves a journal's subscribers. Each is only a cursor into the journal, without a queue. */
-export interface EventSubscribers {
-  follow<T>(options: EventStreamOptions<T>): ReadableStream<T>;
-}
+export class EventSubscribers {
+  readonly #max: number;
+  #count = 0;
 
-/**
- * Creates an empty set of subscribers.
- *
- * @param max The maximum number of concurrent subscribers.
- */
-export function createEventSubscribers(max: number): EventSubscribers {
-  const state = { count: 0 };
-  return {
-    follow: (options) => {
-      if (state.count >= max) {
-        throw new Problem(
-          "busy",
-          `${max} clients follow this node's events; end some, or ask another node`,
-          { headers: { "retry-after": "1" } },
-        );
-      }
-      return createEventStream(state, options);
-    },
-  };
-}
-
-interface JournalCursor {
-  after: number;
-  /** Whether the cursor came from another journal and the gap is not reported yet. */
-  isForeign: boolean;
-}
-
-/** Returns the next message, or null if there is none. */
-function nextChunk<T>(
-  { journal, format }: EventStreamOptions<T>,
-  cursor: JournalCursor,
-): T | null {
-  const oldest = journal.oldest();
-  if (cursor.isForeign || cursor.after + 1 < oldest) {
-    const count = cursor.isForeign ? null : oldest - cursor.after - 1;
-    cursor.isForeign = false;
-    cursor.after = oldest - 1;
-    return format.lost(count, cursor.after);
+  constructor(max: number) {
+    this.#max = max;
   }
-  while (cursor.after < journal.last()) {
-    cursor.after += 1;
-    const event = journal.at(cursor.after);
-    const told = event ? format.event(event) : null;
-    if (told !== null) return told;
-  }
-  return null;
-}
 
-function createEventStream<T>(
-  state: { count: number },
-  options: EventStreamOptions<T>,
-): ReadableStream<T> {
-  const { journal, format, signal, stopSignal, once } = options;
-  const { after, isStranger = false } = options;
-  const cursor: JournalCursor = { after, isForeign: isStranger };
-  return followStream({
-    signal,
-    first: format.started(after),
-    keepAlive: () => format.alive(),
-    next: (end) => {
-      const chunk = nextChunk(options, cursor);
-      if (chunk !== null) return [chunk];
-      if (stopSignal.aborted) end(format.stopping());
-      else if (once) end();
-      return [];
-    },
-    subscribe: ({ changed, tick }) => {
-      state.count += 1;
-      const unsubscribe = journal.onEvent(changed);
-      const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
-      stopSignal.addEventListener("abort", changed);
-      return () => {
-        state.count -= 1;
-        unsubscribe();
-        clearInterval(timer);
-        stopSignal.removeEventListener("abort", changed);
-      };
-    },
-  });
+  follow<T>(
+    { journal, after, isStranger, once, signal, stopSignal, format }:
+      EventStreamOptions<T>,
+  ): ReadableStream<T> {
+    if (this.#count >= this.#max) {
+      throw busyProblem(
+        `${this.#max} clients follow this node's events; end some, or ask another node`,
+      );
+    }
+    return followStream({
+      signal,
+      first: format.started(after),
+      keepAlive: () => format.alive(),
+      next: (end) => {
+        const beforeOldest = journal.oldest() - 1;
+        if (isStranger || after < beforeOldest) {
+          const count = isStranger ? null : beforeOldest - after;
+          isStranger = false;
+          after = beforeOldest;
+          return [format.lost(count, after)];
+        }
+        while (after < journal.last()) {
+          const event = journal.at(++after);
+          const message = event && format.event(event);
+          if (message !== null) return [message];
+        }
+        if (stopSignal.aborted) end(format.stopping());
+        else if (once) end();
+        return [];
+      },
+      subscribe: ({ changed, tick }) => {
+        this.#count += 1;
+        const unsubscribe = journal.onEvent(changed);
+        const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
+        stopSignal.addEventListener("abort", changed);
+        return () => {
+          this.#count -= 1;
+          unsubscribe();
+          clearInterval(timer);
+          stopSignal.removeEventListener("abort", changed);
+        };
+      },
+    });
+  }
 }

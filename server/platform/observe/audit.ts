@@ -57,13 +57,6 @@ export interface AuditedCall {
   readonly requestId?: string | null;
 }
 
-/** Logs mutating calls. */
-export interface AuditLog {
-  /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
-  isEnabled(kind: AuditKind): boolean;
-  record(call: AuditedCall): void;
-}
-
 /** A call as it was logged. */
 export interface AuditEntry
   extends Pick<AuditedCall, "caller" | "from" | "call" | "outcome"> {
@@ -73,14 +66,6 @@ export interface AuditEntry
   readonly summary: string;
 }
 
-/** An audit log that remembers its last calls. */
-export interface AuditTrail extends AuditLog {
-  /** The logged calls that were no writes of keys or entries, oldest first. */
-  recent(): readonly AuditEntry[];
-  /** The same without dry runs, plain reads, and calls that had no token. */
-  changes(): readonly AuditEntry[];
-}
-
 /** The outcomes that mean access was denied. */
 const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
   "unauthorized",
@@ -88,27 +73,6 @@ const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
   "unsupported_media_type",
   "42501",
 ]);
-
-/** The function returns null for a line over the limit, else how many were over it since the last line. */
-function createLimit(nowMs: () => number): () => number | null {
-  let untilMs = -Infinity;
-  let logged = 0;
-  let skipped = 0;
-  return () => {
-    if (nowMs() >= untilMs) {
-      untilMs = nowMs() + 1000;
-      logged = 0;
-    }
-    if (logged === MAX_ANONYMOUS_PER_S) {
-      skipped += 1;
-      return null;
-    }
-    logged += 1;
-    const before = skipped;
-    skipped = 0;
-    return before;
-  };
-}
 
 /** Recent calls. The most frequent kind of call makes room, so no flood pushes another call out. */
 class RecentCalls {
@@ -129,79 +93,110 @@ class RecentCalls {
   }
 }
 
-/**
- * Creates the audit log, which writes one line per call to the node's log in the category `audit`.
- *
- * @param mode Which calls are logged.
- * @param nowMs The time.
- */
-export function createAuditLog(
-  mode: AuditMode,
-  nowMs: () => number = () => performance.now(),
-): AuditTrail {
-  const [entries, changes] = [new RecentCalls(), new RecentCalls()];
-  const limit = createLimit(nowMs);
-  let reads = { seen: new Set<string>(), untilMs: -Infinity };
-  const isEnabled = (kind: AuditKind): boolean =>
-    mode === "all" || (mode === "control" && kind !== "data");
-  return {
-    isEnabled,
-    recent: () => entries.entries,
-    changes: () => changes.entries,
-    record(entry): void {
-      const isRefused = DENIED_OUTCOMES.has(entry.outcome);
-      if (mode === "off" || !(isEnabled(entry.kind) || isRefused)) return;
-      const { caller, from, call, outcome, tookMs, requestId = null } = entry;
-      if (entry.kind === "read" && !isRefused) {
-        if (nowMs() >= reads.untilMs) {
-          reads = { seen: new Set(), untilMs: nowMs() + REPEATED_READ_MS };
-        }
-        const read = `${caller} ${from} ${entry.route}`;
-        if (reads.seen.has(read)) return;
-        reads.seen.add(read);
-      }
-      const isAnonymous = caller === "nobody";
-      const notLogged = isAnonymous ? limit() : 0;
-      if (notLogged === null) return;
-      const request = summarizeRequest(entry.request);
-      if (entry.kind !== "data") {
-        const kept = {
-          atMs: Date.now(),
-          caller,
-          from,
-          call: call.slice(0, MAX_ENTRY_CHARS),
-          outcome,
-          summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
-        };
-        const kind = `${caller} ${
-          call.split(" ")[0]
-        } ${entry.route} ${outcome} ${entry.isDryRun}`;
-        entries.add(kind, kept);
-        if (
-          !isAnonymous && !entry.isDryRun &&
-          (entry.kind === "control" || isRefused)
-        ) {
-          changes.add(kind, kept);
-        }
-      }
-      LOG[isRefused ? "warning" : "info"](
-        entry.kind === "read"
-          ? "A reading call was answered"
-          : "A changing call was answered",
-        {
-          caller,
-          from,
-          call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
-          ...(request === null ? {} : { request }),
-          ...(entry.isDryRun ? { dryRun: true } : {}),
-          outcome,
-          ms: Number(tookMs.toFixed(3)),
-          ...(requestId === null ? {} : { requestId }),
-          ...(notLogged === 0 ? {} : { notLogged }),
-        },
+/** The side of the audit trail that callers write to. */
+export type AuditLog = Pick<AuditTrail, "isEnabled" | "record">;
+
+/** Writes one line per call to the node's log in the category `audit`, and remembers the last calls. */
+export class AuditTrail {
+  readonly #mode: AuditMode;
+  readonly #nowMs: () => number;
+  readonly #recent = new RecentCalls();
+  readonly #changes = new RecentCalls();
+  #reads = { seen: new Set<string>(), untilMs: -Infinity };
+  #anonymous = { logged: 0, untilMs: -Infinity };
+  /** The anonymous calls over the rate limit since the last one that was logged. */
+  #skipped = 0;
+
+  constructor(mode: AuditMode, nowMs = (): number => performance.now()) {
+    this.#mode = mode;
+    this.#nowMs = nowMs;
+  }
+
+  /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
+  isEnabled(kind: AuditKind): boolean {
+    return this.#mode === "all" ||
+      (this.#mode === "control" && kind !== "data");
+  }
+
+  /** The logged calls that were no writes of keys or entries, oldest first. */
+  recent(): readonly AuditEntry[] {
+    return this.#recent.entries;
+  }
+
+  /** The same without dry runs, plain reads, and calls that had no token. */
+  changes(): readonly AuditEntry[] {
+    return this.#changes.entries;
+  }
+
+  record(entry: AuditedCall): void {
+    const { kind, caller, from, call, route, outcome, isDryRun } = entry;
+    const isRefused = DENIED_OUTCOMES.has(outcome);
+    if (this.#mode === "off" || !(this.isEnabled(kind) || isRefused)) return;
+    if (
+      kind === "read" && !isRefused &&
+      this.#isRepeated(`${caller} ${from} ${route}`)
+    ) return;
+    const isAnonymous = caller === "nobody";
+    const notLogged = isAnonymous ? this.#admitAnonymous() : 0;
+    if (notLogged === null) return;
+    const request = summarizeRequest(entry.request);
+    if (kind !== "data") {
+      const kept = {
+        atMs: Date.now(),
+        caller,
+        from,
+        call: call.slice(0, MAX_ENTRY_CHARS),
+        outcome,
+        summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
+      };
+      const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(
+        " ",
       );
-    },
-  };
+      this.#recent.add(group, kept);
+      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) {
+        this.#changes.add(group, kept);
+      }
+    }
+    // The log omits fields that are undefined.
+    LOG[isRefused ? "warning" : "info"](
+      kind === "read"
+        ? "A reading call was answered"
+        : "A changing call was answered",
+      {
+        caller,
+        from,
+        call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
+        request: request ?? undefined,
+        dryRun: isDryRun || undefined,
+        outcome,
+        ms: Number(entry.tookMs.toFixed(3)),
+        requestId: entry.requestId ?? undefined,
+        notLogged: notLogged || undefined,
+      },
+    );
+  }
+
+  #isRepeated(read: string): boolean {
+    const nowMs = this.#nowMs();
+    if (nowMs >= this.#reads.untilMs) {
+      this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
+    }
+    if (this.#reads.seen.has(read)) return true;
+    this.#reads.seen.add(read);
+    return false;
+  }
+
+  /** Returns null for a call over the rate limit, else how many were over it since the last line. */
+  #admitAnonymous(): number | null {
+    const nowMs = this.#nowMs();
+    if (nowMs >= this.#anonymous.untilMs) {
+      this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
+    }
+    const isAdmitted = this.#anonymous.logged++ < MAX_ANONYMOUS_PER_S;
+    const skipped = this.#skipped;
+    this.#skipped = isAdmitted ? 0 : skipped + 1;
+    return isAdmitted ? skipped : null;
+  }
 }
 
 /** Fields whose values describe a call and are not secret. */
@@ -252,7 +247,6 @@ export function summarizeRequest(request: unknown): string | null {
 }
 
 function parsed(text: string): unknown {
-  if (text === "") return null;
   try {
     return JSON.parse(text);
   } catch {

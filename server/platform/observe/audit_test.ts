@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import {
   type AuditedCall,
   type AuditMode,
-  createAuditLog,
+  AuditTrail,
   summarizeRequest,
 } from "./audit.ts";
 import { configureLogging } from "./logging.ts";
@@ -38,7 +38,7 @@ async function linesOf(
     },
   });
   let nowMs = 0;
-  const audit = createAuditLog(mode, () => nowMs);
+  const audit = new AuditTrail(mode, () => nowMs);
   for (const call of calls) {
     nowMs += call.tookMs ?? 0;
     audit.record({ ...CALL, ...call });

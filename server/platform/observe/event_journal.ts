@@ -1,31 +1,8 @@
 /** How many events a node remembers. */
 export const MAX_EVENTS = 1024;
 
-/** The machine-readable type of an event. */
-type EventKind =
-  | "stage"
-  | "leader"
-  | "raft_role"
-  | "members"
-  | "disk"
-  | "snapshot"
-  | "phase"
-  | "failover"
-  | "primary"
-  | "paused"
-  | "mode"
-  | "data_member"
-  | "tags"
-  | "maintenance"
-  | "order"
-  | "config"
-  | "settings"
-  | "postgres"
-  | "log_level"
-  | "metrics_reset";
-
 /** All kinds, in the order in which they are described. */
-export const EVENT_KINDS: readonly EventKind[] = [
+export const EVENT_KINDS = [
   "stage",
   "leader",
   "raft_role",
@@ -46,11 +23,11 @@ export const EVENT_KINDS: readonly EventKind[] = [
   "postgres",
   "log_level",
   "metrics_reset",
-];
+] as const;
 
 /** An event without its sequence number and time. */
 export interface EventDraft {
-  readonly kind: EventKind;
+  readonly kind: typeof EVENT_KINDS[number];
   /** A sentence for people, without its final period. */
   readonly text: string;
   /** Machine-readable details. */
@@ -66,132 +43,92 @@ export interface NodeEvent extends EventDraft {
 }
 
 /** The last events of a node. */
-export interface EventJournal {
-  /** A random id that distinguishes the journals of two starts of a node. */
-  readonly boot: string;
-  /** Adds an event. */
-  record(event: EventDraft): void;
+export class EventJournal {
+  /** A random ID that distinguishes the journals of two starts of a node. */
+  readonly boot = crypto.getRandomValues(new Uint8Array(4)).toHex();
+  readonly #events: NodeEvent[] = [];
+  readonly #listeners = new Set<() => void>();
+  #last = 0;
+
+  record(event: EventDraft): void {
+    this.#events.push({ ...event, sequence: ++this.#last, atMs: Date.now() });
+    if (this.#events.length > MAX_EVENTS) this.#events.shift();
+    for (const listener of [...this.#listeners]) listener();
+  }
+
   /** The newest sequence number; 0 before the first event. */
-  last(): number;
+  last(): number {
+    return this.#last;
+  }
+
   /** The oldest retained sequence number; `last() + 1` if the journal is empty. */
-  oldest(): number;
-  /** The event with a sequence number; null if it is not retained. */
-  at(sequence: number): NodeEvent | null;
-  /** Calls `listener` for each new event. Returns a function that unsubscribes. */
-  onEvent(listener: () => void): () => void;
+  oldest(): number {
+    return this.#last - this.#events.length + 1;
+  }
+
+  at(sequence: number): NodeEvent | null {
+    return this.#events[sequence - this.oldest()] ?? null;
+  }
+
+  /** Returns a function that unsubscribes. */
+  onEvent(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
 }
 
-/**
- * Makes an empty journal.
- *
- * @param wallMs Unix time in milliseconds, used only for the events' timestamps.
- */
-export function createEventJournal(wallMs: () => number): EventJournal {
-  const events: NodeEvent[] = [];
-  const listeners = new Set<() => void>();
-  let last = 0;
-  const oldest = (): number => last - events.length + 1;
-  return {
-    boot: crypto.getRandomValues(new Uint8Array(4)).toHex(),
-    record: (event) => {
-      last += 1;
-      events.push({ ...event, sequence: last, atMs: wallMs() });
-      if (events.length > MAX_EVENTS) events.shift();
-      for (const listener of [...listeners]) listener();
-    },
-    last: () => last,
-    oldest,
-    at: (sequence) => events[sequence - oldest()] ?? null,
-    onEvent: (listener) => {
-      listeners.add(listener);
-      return () => void listeners.delete(listener);
-    },
-  };
-}
-
-/** A node's activity since its start or the last reset. */
-interface ActivityCounts {
-  readonly requests: number;
-  readonly failed: number;
-  readonly appended: number;
-  readonly committed: number;
-  readonly heartbeats: number;
-  readonly elections: number;
-  /** Milliseconds since 1970 of the last request; null before the first. */
-  readonly lastAtMs: number | null;
-}
+const NO_ACTIVITY = {
+  requests: 0,
+  failed: 0,
+  appended: 0,
+  committed: 0,
+  /** Milliseconds since 1970 of the last request. */
+  lastAtMs: null as number | null,
+};
 
 /** Cumulative counts of a node's Raft traffic. */
-export interface RaftTrafficCounts {
-  readonly messagesReceived: number;
+interface RaftTraffic {
   readonly heartbeatsSent: number;
   readonly electionsStarted: number;
 }
 
-/** Counts client requests over HTTP and SQL. */
-export interface ActivityRecorder {
-  /** A request has ended. */
-  ended(isGood: boolean): void;
-  /** An entry of the log is proposed. */
-  appending(): void;
-  /** An entry of the log is committed. */
-  committed(): void;
-  counts(): ActivityCounts;
-  /** Resets the counts to 0. */
-  reset(): void;
-}
+/** Counts client requests over HTTP and SQL, since the node's start or the last reset. */
+export class ActivityRecorder {
+  readonly #traffic: () => RaftTraffic;
+  #counts = { ...NO_ACTIVITY };
+  #atReset: RaftTraffic = { heartbeatsSent: 0, electionsStarted: 0 };
 
-/**
- * Creates a recorder with all counts at 0.
- *
- * @param traffic Returns the Raft traffic. The totals at the last reset are subtracted.
- *
- * @example Usage
- * ```ts
- * import { createActivityRecorder } from "./event_journal.ts";
- *
- * const traffic = { messagesReceived: 1, heartbeatsSent: 2, electionsStarted: 3 };
- * const activity = createActivityRecorder(() => traffic);
- * activity.ended(false);
- * activity.reset();
- * if (activity.counts().heartbeats !== 0) throw new Error("They are counted from the reset on");
- * ```
- */
-export function createActivityRecorder(
-  traffic: () => RaftTrafficCounts,
-): ActivityRecorder {
-  const zero = {
-    requests: 0,
-    failed: 0,
-    appended: 0,
-    committed: 0,
-    lastAtMs: null as number | null,
-  };
-  let now = { ...zero };
-  let before = { heartbeatsSent: 0, electionsStarted: 0 };
-  return {
-    ended: (isGood) => {
-      now.requests += 1;
-      if (!isGood) now.failed += 1;
-      now.lastAtMs = Date.now();
-    },
-    appending: () => {
-      now.appended += 1;
-    },
-    committed: () => {
-      now.committed += 1;
-    },
-    counts: () => {
-      const { heartbeatsSent, electionsStarted } = traffic();
-      return {
-        ...now,
-        heartbeats: heartbeatsSent - before.heartbeatsSent,
-        elections: electionsStarted - before.electionsStarted,
-      };
-    },
-    reset: () => {
-      now = { ...zero };
-      before = { ...traffic() };
-    },
-  };
+  constructor(traffic: () => RaftTraffic) {
+    this.#traffic = traffic;
+  }
+
+  /** A request has ended. */
+  ended(isGood: boolean): void {
+    this.#counts.requests += 1;
+    if (!isGood) this.#counts.failed += 1;
+    this.#counts.lastAtMs = Date.now();
+  }
+
+  /** An entry of the log is proposed. */
+  appending(): void {
+    this.#counts.appended += 1;
+  }
+
+  committed(): void {
+    this.#counts.committed += 1;
+  }
+
+  counts(): typeof NO_ACTIVITY & { heartbeats: number; elections: number } {
+    const { heartbeatsSent, electionsStarted } = this.#traffic();
+    return {
+      ...this.#counts,
+      heartbeats: heartbeatsSent - this.#atReset.heartbeatsSent,
+      elections: electionsStarted - this.#atReset.electionsStarted,
+    };
+  }
+
+  reset(): void {
+    this.#counts = { ...NO_ACTIVITY };
+    this.#atReset = { ...this.#traffic() };
+  }
 }

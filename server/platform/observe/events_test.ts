@@ -4,15 +4,8 @@ import {
   type ApiTestNode,
   withNode,
 } from "../../../tests/kits/server/api/api_kit.ts";
-import {
-  createEventSubscribers,
-  type EventStreamFormat,
-} from "../http/streams.ts";
-import {
-  createEventJournal,
-  type EventJournal,
-  MAX_EVENTS,
-} from "./event_journal.ts";
+import { type EventStreamFormat, EventSubscribers } from "../http/streams.ts";
+import { EventJournal, MAX_EVENTS } from "./event_journal.ts";
 
 /** The events of a stream that ends by itself. */
 async function eventsOf(
@@ -132,9 +125,9 @@ function tell(journal: EventJournal, count: number): void {
 }
 
 Deno.test("a follower that does not read holds nothing, and is told how much it has lost", async () => {
-  const journal = createEventJournal(() => 0);
+  const journal = new EventJournal();
   const gone = new AbortController();
-  const stream = createEventSubscribers(1).follow({
+  const stream = new EventSubscribers(1).follow({
     journal,
     after: 0,
     once: false,
@@ -157,8 +150,8 @@ Deno.test("a follower that does not read holds nothing, and is told how much it 
 });
 
 Deno.test("followers beyond the most are refused, until one goes", async () => {
-  const journal = createEventJournal(() => 0);
-  const subscribers = createEventSubscribers(1);
+  const journal = new EventJournal();
+  const subscribers = new EventSubscribers(1);
   const options = {
     journal,
     after: 0,

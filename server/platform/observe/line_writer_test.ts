@@ -1,9 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../../base/mod.ts";
 import {
-  createLineWriter,
   FLUSH_TIMEOUT_MS,
-  type LineWriter,
+  LineWriter,
   type LogDestination,
   MAX_QUEUED_CHARS,
 } from "./logging.ts";
@@ -94,7 +93,7 @@ function create(): Stand {
   const clock = manualClock();
   const lostLine = (count: number): string => `lost ${count}`;
   return {
-    writer: createLineWriter({ output, clock, lostLine }),
+    writer: new LineWriter(output, clock, lostLine),
     output,
     clock,
   };

@@ -112,7 +112,7 @@ Deno.test("events below the level are not written", async () => {
     log.warning("Yes");
     log.error("Yes");
     log.fatal("Yes");
-    seen.push(log.isEnabled("info"), log.isEnabled("warning"));
+    seen.push(log.isEnabledFor("info"), log.isEnabledFor("warning"));
   });
   assertEquals(lines.map((line) => untimed(line).split(" ")[0]), [
     "WARNING",

@@ -1,6 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "../http/problem.ts";
-import { createMetricsPage } from "./routes.ts";
+import { MetricsPage } from "./routes.ts";
 
 const STRANGER = {
   from: "10.0.0.9",
@@ -10,7 +10,7 @@ const STRANGER = {
 Deno.test("however many ask for the measurements, they are written once a second, and few get them", async () => {
   let written = 0;
   let nowMs = 0;
-  const page = createMetricsPage(() => `text ${++written}`, () => nowMs);
+  const page = new MetricsPage(() => `text ${++written}`, () => nowMs);
   const askMany = async (): Promise<number> => {
     let refused = 0;
     for (let n = 0; n < 500; n++) {

@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/mod.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
-import { createMetricRegistry, MAX_SERIES } from "./metrics.ts";
+import { createMetricRegistry, MAX_SERIES, MetricRegistry } from "./metrics.ts";
 
 function clean(text: string): string {
   assertEquals(checkExposition(text), [], text);
@@ -207,7 +207,7 @@ Deno.test("a counter refuses to go down, and a histogram what is no number", () 
   assertThrows(() => times.observe(NaN), InvariantError);
 });
 
-Deno.test("readings() reads counters and gauges, also those of a source, and those without a value", () => {
+Deno.test("scrape() reads all metrics, also those of a source, and those without a value", () => {
   const registry = createMetricRegistry();
   registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   const levels = registry.gauges({
@@ -225,27 +225,29 @@ Deno.test("readings() reads counters and gauges, also those of a source, and tho
     read: (value) => value,
   }]);
   const read = (): unknown[] =>
-    registry.readings().map(({ name, type, readings }) => [
-      name,
-      type,
-      readings,
-    ]);
-  const made = ["pgraft_made_total", "counter", [{ value: 2 }]];
-  const level = ["pgraft_level", "gauge", [{
-    labels: { room: "a" },
-    value: 7,
-  }]];
-  assertEquals(read(), [made, level, ["pgraft_term", "gauge", []]]);
+    registry.scrape().map((
+      { name, type, samples },
+    ) => [name, type, samples.map(({ pairs, value }) => [pairs, value])]);
+  assertEquals(read(), [
+    ["pgraft_made_total", "counter", [[[], 2]]],
+    ["pgraft_level", "gauge", [[[["room", "a"]], 7]]],
+    ["pgraft_size_bytes", "histogram", [
+      [[["le", "1"]], 0],
+      [[["le", "+Inf"]], 0],
+      [[], 0],
+      [[], 0],
+    ]],
+    ["pgraft_term", "gauge", []],
+  ]);
   source = 3;
-  assertEquals(read()[2], ["pgraft_term", "gauge", [{ value: 3 }]]);
+  assertEquals(read()[3], ["pgraft_term", "gauge", [[[], 3]]]);
 });
 
 Deno.test("a mirror is told of every value of a histogram, with its labels", () => {
   const told: unknown[] = [];
-  const registry = createMetricRegistry({
-    histogram: ({ name }) => (value, labels) =>
-      told.push([name, value, labels]),
-  });
+  const registry = new MetricRegistry(({ name }) => (value, labels) =>
+    told.push([name, value, labels])
+  );
   const bounds = [1];
   registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds })
     .observe(5);

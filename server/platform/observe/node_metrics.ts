@@ -1,34 +1,46 @@
-import { type Clock, systemClock } from "../../../base/mod.ts";
+import process from "node:process";
+import { delayToNextTick, systemClock, type Timer } from "../../../base/mod.ts";
 import type {
   DriverObserver,
+  MemberStatus,
   RaftErrorCode,
   RaftStatus,
 } from "../../../raft/mod.ts";
-import { defineHttpMetrics, type HttpRecorder } from "../http/metrics.ts";
+import type { PeerStats } from "../../../raft/transport/mod.ts";
+import type { HttpListenerStats } from "../http/connection_table.ts";
 import {
-  createMetricRegistry,
+  type CollectedMetric,
+  type Counter,
   DELAY_BUCKETS_SECONDS,
-  type MetricObserver,
-  type MetricRegistry,
+  DISK_BUCKETS_SECONDS,
+  type Gauge,
+  type Histogram,
+  type HistogramMirror,
+  LATENCY_BUCKETS_SECONDS,
+  type MetricFamily,
+  MetricRegistry,
+  type MetricSample,
+  OTHER_LABEL,
 } from "./metrics.ts";
-import {
-  defineProcessMetrics,
-  type EventLoopSampler,
-  type ProcessUsage,
-  readProcessUsage,
-  sampleEventLoop,
-} from "./process_metrics.ts";
-import {
-  defineDriverMetrics,
-  definePeerMetrics,
-  defineRaftMetrics,
-  type PeersStats,
-} from "./raft_metrics.ts";
+
+/** The interval between samples of the event loop delay. It is a multiple of the other timers' periods. */
+export const SAMPLE_INTERVAL_MS = 2000;
+const ROLES: readonly RaftStatus["role"][] = [
+  "follower",
+  "pre_candidate",
+  "candidate",
+  "leader",
+];
+/** The methods that get their own label value. A client can send any method, so the set must be bounded. */
+const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /** The outcome of a proposal: applied, refused without effect, or unknown. */
-type ProposalOutcomeLabel = "applied" | "refused" | "unknown";
+type ProposalOutcome = "applied" | "refused" | "unknown";
 
-const OUTCOME_LABELS: Readonly<Record<RaftErrorCode, ProposalOutcomeLabel>> = {
+/** `refused` if nothing happened. */
+export const PROPOSAL_OUTCOMES: Readonly<
+  Record<RaftErrorCode, ProposalOutcome>
+> = {
   not_leader: "refused",
   no_quorum: "refused",
   busy: "refused",
@@ -41,151 +53,479 @@ const OUTCOME_LABELS: Readonly<Record<RaftErrorCode, ProposalOutcomeLabel>> = {
   storage_failed: "unknown",
 };
 
-/**
- * Maps a Raft error to the outcome of the failed proposal.
- *
- * @param code The error's code.
- * @returns `refused` when nothing happened, else `unknown`.
- */
-export function proposalOutcomeLabelOf(
-  code: RaftErrorCode,
-): ProposalOutcomeLabel {
-  return OUTCOME_LABELS[code];
+/** The traffic statistics, by peer ID. */
+export type PeersStats = ReadonlyMap<number, PeerStats>;
+
+type Read<S> = CollectedMetric<S>["read"];
+
+function gauge<S>(
+  name: string,
+  help: string,
+  read: Read<S>,
+): CollectedMetric<S> {
+  return { type: "gauge", name, help, read };
 }
 
-/** The labels of `pgraft_node_info`. */
-interface NodeInfoLabels {
-  readonly id: number;
+function counter<S>(
+  name: string,
+  help: string,
+  read: Read<S>,
+): CollectedMetric<S> {
+  return { type: "counter", name, help, read };
+}
+
+function statusField<K extends string>(
+  name: string,
+  help: string,
+  key: K,
+): CollectedMetric<Readonly<Record<K, number>>> {
+  return gauge(name, help, (status) => status[key]);
+}
+
+/** A series with one label, or none if the value is unknown. */
+function sample(
+  label: string,
+  text: string | number,
+  value: number | null,
+): MetricSample[] {
+  return value === null ? [] : [{ labels: { [label]: `${text}` }, value }];
+}
+
+function perMember(
+  read: (member: MemberStatus) => number | null,
+): Read<RaftStatus> {
+  return ({ members }) =>
+    members.flatMap((member) => sample("peer", member.id, read(member)));
+}
+
+function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
+  return (peers) =>
+    [...peers].flatMap(([id, stats]) => sample("peer", id, read(stats)));
+}
+
+const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
+  statusField("pgraft_term", "Raft term", "term"),
+  gauge(
+    "pgraft_role",
+    "1 for the role in the Raft group",
+    ({ role }) =>
+      ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
+  ),
+  gauge(
+    "pgraft_is_leader",
+    "Whether this node is the Raft leader",
+    ({ role }) => +(role === "leader"),
+  ),
+  statusField(
+    "pgraft_leader_id",
+    "The Raft leader that this node knows, 0 for none",
+    "leaderId",
+  ),
+  gauge(
+    "pgraft_has_leader",
+    "Whether this node knows a Raft leader",
+    ({ leaderId }) => +(leaderId !== 0),
+  ),
+  statusField(
+    "pgraft_commit_index",
+    "The last entry that this node knows to be committed",
+    "commitIndex",
+  ),
+  statusField(
+    "pgraft_applied_index",
+    "The last entry that this node has applied",
+    "appliedIndex",
+  ),
+  statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
+  statusField(
+    "pgraft_durable_index",
+    "The last entry that is on this node's disk",
+    "durableIndex",
+  ),
+  statusField(
+    "pgraft_first_index",
+    "The first entry that the log still has",
+    "firstIndex",
+  ),
+  statusField(
+    "pgraft_snapshot_index",
+    "The last entry in the newest snapshot, 0 without one",
+    "snapshotIndex",
+  ),
+  gauge(
+    "pgraft_log_size",
+    "Entries in the log",
+    ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1,
+  ),
+  statusField(
+    "pgraft_log_size_bytes",
+    "Size of the log's entries",
+    "logSizeBytes",
+  ),
+  statusField(
+    "pgraft_queued_writes",
+    "Writes that wait for the disk",
+    "queuedWrites",
+  ),
+  statusField(
+    "pgraft_proposals_pending",
+    "Proposals of this node whose outcome is open",
+    "pendingProposals",
+  ),
+  statusField(
+    "pgraft_reads_pending",
+    "Linearizable reads of this node that wait",
+    "pendingReads",
+  ),
+  gauge(
+    "pgraft_members",
+    "Members of the Raft group by role",
+    ({ members }) =>
+      (["voter", "witness", "learner"] as const).map((role) => ({
+        labels: { role },
+        value: members.filter((member) => member.role === role).length,
+      })),
+  ),
+  gauge(
+    "pgraft_member_match_index",
+    "On the leader: the last entry known to be on the member's disk",
+    perMember(({ matchIndex }) => matchIndex),
+  ),
+  gauge(
+    "pgraft_member_last_contact_seconds",
+    "On the leader: time since the member last answered",
+    perMember(({ lastContactMs }) =>
+      lastContactMs === null ? null : lastContactMs / 1000
+    ),
+  ),
+  gauge(
+    "pgraft_member_active",
+    "On the leader: whether the member answered lately",
+    perMember(({ active }) => active === null ? null : +active),
+  ),
+  gauge(
+    "pgraft_member_gone",
+    "Whether the member's process is gone, as this node's streams show",
+    perMember(({ gone }) => +gone),
+  ),
+];
+
+/** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
+const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
+  gauge(
+    "pgraft_peer_connected",
+    "Whether the stream from the peer (in) or to it (out) is established",
+    (peers) =>
+      [...peers].flatMap(([id, { receivingSinceMs, sending }]) => [
+        {
+          labels: { peer: `${id}`, direction: "in" },
+          value: +(receivingSinceMs !== null),
+        },
+        { labels: { peer: `${id}`, direction: "out" }, value: +sending },
+      ]),
+  ),
+  gauge(
+    "pgraft_peer_round_trip_seconds",
+    "The last measured round trip to the peer, through both event loops",
+    perPeer(({ rttMs }) => rttMs === null ? null : rttMs / 1000),
+  ),
+  gauge(
+    "pgraft_peer_queue_bytes",
+    "Size of the messages that wait to be sent to the peer",
+    perPeer((one) => one.queuedBytes),
+  ),
+  gauge(
+    "pgraft_peer_queue_messages",
+    "Messages that wait to be sent to the peer",
+    perPeer((one) => one.queuedMessages),
+  ),
+  counter(
+    "pgraft_peer_dropped_messages_total",
+    "Messages to the peer that were dropped",
+    perPeer((one) => one.droppedMessages),
+  ),
+  counter(
+    "pgraft_peer_received_messages_total",
+    "Messages that came from the peer",
+    perPeer((one) => one.receivedMessages),
+  ),
+];
+
+function countOpenFiles(): number | null {
+  try {
+    // Exclude the descriptor of the directory listing itself.
+    return [...Deno.readDirSync("/proc/self/fd")].length - 1;
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return null;
+    throw error;
+  }
+}
+
+/** The names that every exporter uses, so that ready-made dashboards find them. */
+const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
+  gauge(
+    "process_resident_memory_bytes",
+    "Resident memory of the process",
+    ({ rss }) => rss,
+  ),
+  gauge(
+    "pgraft_heap_total_bytes",
+    "Memory that the JavaScript heap has taken",
+    ({ heapTotal }) => heapTotal,
+  ),
+  gauge(
+    "pgraft_heap_used_bytes",
+    "Memory of the JavaScript heap that is in use",
+    ({ heapUsed }) => heapUsed,
+  ),
+  gauge(
+    "pgraft_external_memory_bytes",
+    "Memory of buffers outside of the JavaScript heap",
+    ({ external }) => external,
+  ),
+  gauge("process_open_fds", "Open file descriptors", countOpenFiles),
+  counter(
+    "process_cpu_seconds_total",
+    "CPU time that the process has used, user and system",
+    () => {
+      const { user, system } = process.cpuUsage();
+      return (user + system) / 1e6;
+    },
+  ),
+  gauge(
+    "process_start_time_seconds",
+    "When the process began, in seconds since 1970",
+    () => performance.timeOrigin / 1000,
+  ),
+];
+
+/** The status of one HTTP listener. */
+interface HttpListenerStatus {
+  /** `api` or `peers`; `postgresql` has only a certificate. */
   readonly name: string;
-  /** Its cluster's name. */
-  readonly cluster: string;
-  /** The version of pgraft. */
-  readonly version: string;
+  /** Null until the listener has started. */
+  readonly stats: HttpListenerStats | null;
+  /** When the certificate expires; null without TLS. */
+  readonly expiresAt: Date | null;
+}
+
+/** Defines the metrics of the node's HTTP listeners. */
+export function defineListenerMetrics(
+  registry: MetricRegistry,
+  servers: () => readonly HttpListenerStatus[],
+): void {
+  registry.read(servers, [
+    gauge(
+      "pgraft_server_connections",
+      "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
+      (all) =>
+        all.flatMap(({ name, stats }) =>
+          sample("server", name, stats && stats.connections)
+        ),
+    ),
+    counter(
+      "pgraft_server_connections_cut_total",
+      "Connections that were closed for exceeding a limit",
+      (all) =>
+        all.flatMap(({ name, stats }) =>
+          Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({
+            labels: { server: name, reason },
+            value,
+          }))
+        ),
+    ),
+    gauge(
+      "pgraft_certificate_expiry_timestamp_seconds",
+      "When the certificate in use expires, as a Unix time, by server: api, peers or postgresql",
+      (all) =>
+        all.flatMap(({ name, expiresAt }) =>
+          sample("server", name, expiresAt && expiresAt.getTime() / 1000)
+        ),
+    ),
+  ]);
+}
+
+function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
+  const persist = registry.histogram({
+    name: "pgraft_persist_duration_seconds",
+    help: "Time to write a batch to disk",
+    bounds: DISK_BUCKETS_SECONDS,
+  });
+  const persisted = registry.counter({
+    name: "pgraft_persisted_entries_total",
+    help: "Entries that were written to disk",
+  });
+  const applied = registry.counter({
+    name: "pgraft_applied_entries_total",
+    help: "Entries that were applied",
+  });
+  const applying = registry.counter({
+    name: "pgraft_apply_seconds_total",
+    help: "Time spent in the state machine",
+  });
+  const commit = registry.histogram({
+    name: "pgraft_commit_duration_seconds",
+    help: "Time from a proposal of this node until it was applied here",
+    bounds: LATENCY_BUCKETS_SECONDS,
+  });
+  const taken = registry.counter({
+    name: "pgraft_snapshots_taken_total",
+    help: "Snapshots of this node's state that became durable",
+  });
+  const taking = registry.counter({
+    name: "pgraft_snapshots_taken_seconds_total",
+    help: "Time from the beginning of snapshots until they were durable",
+  });
+  const installed = registry.counter({
+    name: "pgraft_snapshots_installed_total",
+    help: "Snapshots of a leader that this node has installed",
+  });
+  const size = registry.gauge({
+    name: "pgraft_snapshot_size_bytes",
+    help: "Size of the last snapshot that was taken or installed, 0 before",
+  });
+  return {
+    persisted: (entries, tookMs) => {
+      persisted.add(entries);
+      persist.observe(tookMs / 1000);
+    },
+    applied: (entries, tookMs) => {
+      applied.add(entries);
+      applying.add(tookMs / 1000);
+    },
+    committed: (tookMs) => commit.observe(tookMs / 1000),
+    snapshotTaken: (sizeBytes, tookMs) => {
+      taken.add();
+      taking.add(tookMs / 1000);
+      size.set(sizeBytes);
+    },
+    snapshotInstalled: (sizeBytes) => {
+      installed.add();
+      size.set(sizeBytes);
+    },
+  };
 }
 
 export interface NodeMetricsOptions {
-  readonly node: NodeInfoLabels;
+  readonly node: {
+    readonly id: number;
+    readonly name: string;
+    readonly cluster: string;
+    readonly version: string;
+  };
   /** Null until the node has joined. */
   readonly status: () => RaftStatus | null;
   readonly peers: () => PeersStats | null;
-  readonly process?: () => ProcessUsage;
-  /** An additional consumer of histogram values. */
-  readonly mirror?: MetricObserver | null;
-  readonly clock?: Clock;
+  readonly mirror?: HistogramMirror | undefined;
 }
 
-export interface NodeMetrics {
-  /** Accepts further metrics. Its `render()` produces the body of `/metrics`. */
+/** The metrics of Raft, the API and the process. Each feature adds its own to the registry. */
+export class NodeMetrics {
   readonly registry: MetricRegistry;
   /** To be handed to the Raft server. */
   readonly observer: DriverObserver;
-  /** Counts the requests of the HTTP API. */
-  readonly http: HttpRecorder;
-  /** A proposal of this node has ended. */
-  proposalEnded(ending: ProposalOutcomeLabel): void;
+  readonly proposals: Readonly<Record<ProposalOutcome, Counter>>;
+  readonly requestsInFlight: Gauge;
+  readonly #requests: MetricFamily<"route" | "method" | "status", Counter>;
+  readonly #durations: MetricFamily<"route", Histogram>;
+  readonly #elections: Counter;
+  readonly #delays: Histogram;
+  #lastTerm = 0;
+  #sampler: Timer | null = null;
+
+  constructor({ node, status, peers, mirror }: NodeMetricsOptions) {
+    const registry = this.registry = new MetricRegistry(mirror);
+    registry.gauges({
+      name: "pgraft_node_info",
+      help: "Always 1; the labels say which node this is",
+      labels: ["id", "name", "cluster", "version"],
+    }).with({ ...node, id: `${node.id}` }).set(1);
+    registry.read(status, RAFT_METRICS);
+    registry.read(peers, PEER_METRICS);
+    registry.read(Deno.memoryUsage, PROCESS_METRICS);
+    this.observer = defineDriverMetrics(registry);
+    this.#requests = registry.counters({
+      name: "pgraft_http_requests_total",
+      help: "HTTP requests by route, method and class of status",
+      labels: ["route", "method", "status"],
+    });
+    this.#durations = registry.histograms({
+      name: "pgraft_http_request_duration_seconds",
+      help: "Time until a response was handed over, by route",
+      labels: ["route"],
+      bounds: LATENCY_BUCKETS_SECONDS,
+    });
+    this.requestsInFlight = registry.gauge({
+      name: "pgraft_http_requests_in_flight",
+      help: "HTTP requests that are being answered",
+    });
+    const proposals = registry.counters({
+      name: "pgraft_proposals_total",
+      help: "Proposals of this node by outcome",
+      labels: ["outcome"],
+    });
+    // Create all series at 0, so that a rate includes the first refusal.
+    this.proposals = {
+      applied: proposals.with({ outcome: "applied" }),
+      refused: proposals.with({ outcome: "refused" }),
+      unknown: proposals.with({ outcome: "unknown" }),
+    };
+    this.#elections = registry.counter({
+      name: "pgraft_leader_changes_total",
+      help: "Elected leaders that this node has seen",
+    });
+    this.#delays = registry.histogram({
+      name: "pgraft_event_loop_delay_seconds",
+      help: "How late timers ran: how long something held the event loop",
+      bounds: DELAY_BUCKETS_SECONDS,
+    });
+  }
+
   /**
-   * Records the current leader; call it whenever that may have changed. Each new term with a leader counts as one
-   * election.
+   * Returns the function that counts a route's responses.
+   *
+   * @param route The route's pattern, never a path that a client has chosen.
    */
-  sawLeader(status: Pick<RaftStatus, "term" | "leaderId">): void;
-  /** Starts to measure the event loop's delay. */
-  start(): void;
-  /** Stops measuring the event loop's delay. */
-  stop(): void;
-}
+  responseRecorder(
+    route: string,
+  ): (method: string, status: number, tookMs: number) => void {
+    const duration = this.#durations.with({ route });
+    // Cached by method and status class, so that a lookup allocates nothing.
+    const counters: Counter[][] = [];
+    return (method, status, tookMs) => {
+      const known = METHODS.indexOf(method);
+      const hundreds = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
+      const ofMethod = counters[known + 1] ??= [];
+      const responses = ofMethod[hundreds] ??= this.#requests.with({
+        route,
+        method: METHODS[known] ?? OTHER_LABEL,
+        status: `${hundreds}xx`,
+      });
+      responses.add();
+      duration.observe(tookMs / 1000);
+    };
+  }
 
-function defineIdentity(registry: MetricRegistry, node: NodeInfoLabels): void {
-  const { id, name, cluster, version } = node;
-  registry.gauges({
-    name: "pgraft_node_info",
-    help: "Always 1; the labels say which node this is",
-    labels: ["id", "name", "cluster", "version"],
-  }).with({ id: `${id}`, name, cluster, version }).set(1);
-}
+  /** Call it whenever the leader may have changed. Each new term with a leader counts as one election. */
+  sawLeader({ term, leaderId }: Pick<RaftStatus, "term" | "leaderId">): void {
+    if (leaderId === 0 || term <= this.#lastTerm) return;
+    this.#lastTerm = term;
+    this.#elections.add();
+  }
 
-function defineElections(registry: MetricRegistry): NodeMetrics["sawLeader"] {
-  const elections = registry.counter({
-    name: "pgraft_leader_changes_total",
-    help: "Elected leaders that this node has seen",
-  });
-  let lastTerm = 0;
-  return ({ term, leaderId }) => {
-    if (leaderId === 0 || term <= lastTerm) return;
-    lastTerm = term;
-    elections.add();
-  };
-}
+  /** Measures how late timers run, which is how long something else has held the event loop. */
+  start(clock = systemClock()): void {
+    this.stop();
+    const nowMs = clock.nowMs();
+    const delayMs = delayToNextTick(nowMs, SAMPLE_INTERVAL_MS);
+    this.#sampler = clock.after(delayMs, () => {
+      // A timer may run a fraction of a millisecond early.
+      this.#delays.observe(Math.max(0, clock.nowMs() - nowMs - delayMs) / 1000);
+      this.start(clock);
+    });
+  }
 
-function defineProposals(
-  registry: MetricRegistry,
-): NodeMetrics["proposalEnded"] {
-  const proposals = registry.counters({
-    name: "pgraft_proposals_total",
-    help: "Proposals of this node by outcome",
-    labels: ["outcome"],
-  });
-  // Create all series at 0, so that a rate includes the first refusal.
-  const counters = {
-    applied: proposals.with({ outcome: "applied" }),
-    refused: proposals.with({ outcome: "refused" }),
-    unknown: proposals.with({ outcome: "unknown" }),
-  };
-  return (ending) => counters[ending].add();
-}
-
-function defineEventLoop(
-  registry: MetricRegistry,
-  clock: Clock,
-): Pick<NodeMetrics, "start" | "stop"> {
-  const delays = registry.histogram({
-    name: "pgraft_event_loop_delay_seconds",
-    help: "How late timers ran: how long something held the event loop",
-    bounds: DELAY_BUCKETS_SECONDS,
-  });
-  let sampler: EventLoopSampler | null = null;
-  return {
-    start: () => {
-      sampler ??= sampleEventLoop(clock, (ms) => delays.observe(ms / 1000));
-    },
-    stop: () => {
-      sampler?.stop();
-      sampler = null;
-    },
-  };
-}
-
-/**
- * Defines the metrics of Raft, the API and the process. Each feature adds its own to the registry.
- *
- * @param options The node's identity and the sources of its metrics.
- * @returns The recorders and the registry.
- *
- * @example Usage
- * ```ts
- * import { createNodeMetrics } from "./node_metrics.ts";
- *
- * const metrics = createNodeMetrics({
- *   node: { id: 1, name: "node1", cluster: "demo", version: "1.2.3" },
- *   status: () => null,
- *   peers: () => null,
- * });
- * const text = metrics.registry.render();
- * if (!text.includes("process_resident_memory_bytes")) throw new Error("A process uses memory");
- * ```
- */
-export function createNodeMetrics(options: NodeMetricsOptions): NodeMetrics {
-  const { node, status, peers } = options;
-  const registry = createMetricRegistry(options.mirror ?? null);
-  defineIdentity(registry, node);
-  defineRaftMetrics(registry, status);
-  definePeerMetrics(registry, peers);
-  defineProcessMetrics(registry, options.process ?? readProcessUsage);
-  return {
-    registry,
-    observer: defineDriverMetrics(registry),
-    http: defineHttpMetrics(registry),
-    proposalEnded: defineProposals(registry),
-    sawLeader: defineElections(registry),
-    ...defineEventLoop(registry, options.clock ?? systemClock()),
-  };
+  stop(): void {
+    this.#sampler?.cancel();
+  }
 }

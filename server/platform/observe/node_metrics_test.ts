@@ -3,13 +3,12 @@ import type { Clock } from "../../../base/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
 import {
-  createNodeMetrics,
-  type NodeMetrics,
+  NodeMetrics,
   type NodeMetricsOptions,
-  proposalOutcomeLabelOf,
+  type PeersStats,
+  PROPOSAL_OUTCOMES,
+  SAMPLE_INTERVAL_MS,
 } from "./node_metrics.ts";
-import { SAMPLE_INTERVAL_MS } from "./process_metrics.ts";
-import type { PeersStats } from "./raft_metrics.ts";
 
 const OTHER_MEMBER: MemberStatus = {
   id: 2,
@@ -83,7 +82,7 @@ const PEERS: PeersStats = new Map([
 ]);
 
 function create(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
-  return createNodeMetrics({
+  return new NodeMetrics({
     node: { id: 1, name: "node1", cluster: "c", version: "1.2.3" },
     status: () => STATUS,
     peers: () => PEERS,
@@ -204,11 +203,11 @@ Deno.test("sawLeader() counts each term's leader once, and no term without one",
   assertLines(render(metrics), ["pgraft_leader_changes_total 2"]);
 });
 
-Deno.test("proposalEnded() counts by outcome, all from 0", () => {
+Deno.test("proposals are counted by outcome, all from 0", () => {
   const metrics = create();
-  metrics.proposalEnded("applied");
-  metrics.proposalEnded(proposalOutcomeLabelOf("busy"));
-  metrics.proposalEnded(proposalOutcomeLabelOf("not_leader"));
+  metrics.proposals.applied.add();
+  metrics.proposals[PROPOSAL_OUTCOMES.busy].add();
+  metrics.proposals[PROPOSAL_OUTCOMES.not_leader].add();
 
   assertLines(render(metrics), [
     'pgraft_proposals_total{outcome="applied"} 1',
@@ -217,24 +216,21 @@ Deno.test("proposalEnded() counts by outcome, all from 0", () => {
   ]);
 });
 
-Deno.test("proposalOutcomeLabelOf() never calls an open outcome refused", () => {
-  assertEquals(proposalOutcomeLabelOf("outcome_unknown"), "unknown");
-  assertEquals(proposalOutcomeLabelOf("stopped"), "unknown");
-  assertEquals(proposalOutcomeLabelOf("apply_failed"), "unknown");
-  assertEquals(proposalOutcomeLabelOf("storage_failed"), "unknown");
+Deno.test("an open outcome never counts as refused", () => {
+  assertEquals(PROPOSAL_OUTCOMES.outcome_unknown, "unknown");
+  assertEquals(PROPOSAL_OUTCOMES.stopped, "unknown");
+  assertEquals(PROPOSAL_OUTCOMES.apply_failed, "unknown");
+  assertEquals(PROPOSAL_OUTCOMES.storage_failed, "unknown");
 });
 
 Deno.test("an HTTP recorder counts by route, method and class of status", () => {
   const metrics = create();
-  const keys = metrics.http.route("/v1/kv/{key}");
-  const status = metrics.http.route("/v1/status");
-  keys.started();
-  keys.started();
-  keys.started();
-  status.started();
-  keys.finished("PUT", 200, 3);
-  keys.finished("PUT", 204, 3);
-  status.finished("BREW", 418, 0.1);
+  const keys = metrics.responseRecorder("/v1/kv/{key}");
+  const status = metrics.responseRecorder("/v1/status");
+  metrics.requestsInFlight.add(1);
+  keys("PUT", 200, 3);
+  keys("PUT", 204, 3);
+  status("BREW", 418, 0.1);
 
   assertLines(render(metrics), [
     'pgraft_http_requests_total{route="/v1/kv/{key}",method="PUT",status="2xx"} 2',
@@ -247,10 +243,9 @@ Deno.test("an HTTP recorder counts by route, method and class of status", () => 
 
 Deno.test("an HTTP recorder has a bounded number of series, whatever clients send", () => {
   const metrics = create();
-  const route = metrics.http.route("/v1/status");
+  const route = metrics.responseRecorder("/v1/status");
   for (let i = 0; i < 50; i++) {
-    route.started();
-    route.finished(`M${i}`, i * 37, 1);
+    route(`M${i}`, i * 37, 1);
   }
   const counters = render(metrics).match(/\npgraft_http_requests_total\{/g);
   assertEquals(counters?.length, 5);
@@ -307,10 +302,10 @@ function manualClock(): ManualClock {
 
 Deno.test("the event loop's delay is how late its timer runs, until it is stopped", () => {
   const clock = manualClock();
-  const metrics = create({ clock });
+  const metrics = create();
   assertEquals(clock.armed(), 0);
-  metrics.start();
-  metrics.start();
+  metrics.start(clock);
+  metrics.start(clock);
   assertEquals(clock.armed(), 1);
   clock.advance(SAMPLE_INTERVAL_MS);
   clock.advance(SAMPLE_INTERVAL_MS + 300);

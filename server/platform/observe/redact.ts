@@ -48,7 +48,6 @@ export function isSecretName(name: string): boolean {
 /**
  * Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets.
  *
- * @param text Any text.
  * @returns The redacted text.
  */
 export function redactText(text: string): string {
@@ -66,25 +65,9 @@ export type LogValue =
   | readonly LogValue[]
   | { readonly [name: string]: LogValue };
 
-/** How errors are shown. */
-interface SanitizeOptions {
-  /** Whether an error becomes one string or an object. */
-  readonly errors: "text" | "object";
-  /** Whether errors include their stack traces. */
-  readonly stacks: boolean;
-}
-
-interface Walk extends SanitizeOptions {
-  /** How many more values may be shown. */
-  left: number;
-  /** The enclosing objects, for cycle detection. */
-  readonly ancestors: object[];
-}
-
 /**
  * Truncates a text and redacts its secrets.
  *
- * @param text Any text.
  * @returns The text that is safe to log.
  */
 export function sanitizeLogText(text: string): string {
@@ -92,10 +75,6 @@ export function sanitizeLogText(text: string): string {
   // Cut first: the search for secrets must not take long for a long text.
   const shown = redactText(more > 0 ? text.slice(0, MAX_LOG_TEXT_CHARS) : text);
   return more > 0 ? `${shown} (${more} more)` : shown;
-}
-
-function sanitizeNumber(value: number): LogValue {
-  return Number.isFinite(value) ? value : String(value);
 }
 
 function errorHead(error: Error, stacks: boolean): string {
@@ -119,105 +98,89 @@ function errorText(error: Error, stacks: boolean): string {
     : `${text}; caused by ${messageOf(cause)}`;
 }
 
-function sanitizeError(error: Error, walk: Walk): LogValue {
-  if (walk.errors === "text") {
-    return sanitizeLogText(errorText(error, walk.stacks));
-  }
-  const { name, message, stack, cause } = error;
-  const code = "code" in error ? error.code : undefined;
-  return sanitizeEntries(
-    Object.entries({
-      name,
-      message,
-      code,
-      cause,
-      stack: walk.stacks ? stack : undefined,
-    }),
-    walk,
-  );
-}
-
-function sanitizeEntries(
-  entries: Iterable<readonly [unknown, unknown]>,
-  walk: Walk,
-): LogValue {
-  const shown: [string, LogValue][] = [];
-  for (const [key, value] of entries) {
-    if (value === undefined) continue;
-    const name = String(key);
-    if (walk.left <= 0) {
-      shown.push(["more", "[cut]"]);
-      break;
-    }
-    shown.push([
-      sanitizeLogText(name),
-      sanitizeValue(isSecretName(name) ? REDACTED : value, walk),
-    ]);
-  }
-  return Object.fromEntries(shown);
-}
-
-function sanitizeList(values: Iterable<unknown>, walk: Walk): LogValue {
-  const shown: LogValue[] = [];
-  for (const value of values) {
-    if (walk.left <= 0) {
-      shown.push("[cut]");
-      break;
-    }
-    shown.push(sanitizeValue(value, walk));
-  }
-  return shown;
-}
-
-function sanitizeContents(value: object, walk: Walk): LogValue {
-  if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) {
-    return `[${value.byteLength} bytes]`;
-  }
-  if (value instanceof Date) return String(value.toJSON());
-  if (value instanceof URL) return sanitizeLogText(value.href);
-  if (value instanceof Error) return sanitizeError(value, walk);
-  if (value instanceof Map) return sanitizeEntries(value, walk);
-  if (Array.isArray(value) || value instanceof Set) {
-    return sanitizeList(value, walk);
-  }
-  return sanitizeEntries(Object.entries(value), walk);
-}
-
-function sanitizeReference(value: object, walk: Walk): LogValue {
-  if (walk.ancestors.includes(value)) return "[circular]";
-  if (walk.ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
-  walk.ancestors.push(value);
-  try {
-    return sanitizeContents(value, walk);
-  } catch {
-    // A getter threw; the event matters more than this value.
-    return "[unreadable]";
-  } finally {
-    walk.ancestors.pop();
-  }
-}
-
-function sanitizeValue(value: unknown, walk: Walk): LogValue {
-  walk.left -= 1;
-  if (typeof value === "string") return sanitizeLogText(value);
-  if (typeof value === "number") return sanitizeNumber(value);
-  if (typeof value === "boolean" || value === null) return value;
-  if (typeof value === "object") return sanitizeReference(value, walk);
-  if (typeof value === "function") return "[function]";
-  return sanitizeLogText(String(value));
-}
-
 /**
- * Makes fields safe to log: bounded in size, without cycles, and with secrets redacted.
+ * Makes fields safe to log: bounded in size, without cycles, and with secrets redacted. Undefined values are omitted.
  *
- * @param fields The event's fields. Undefined values are omitted.
- * @param options How errors are shown.
- * @returns The fields.
+ * @param options Whether an error becomes one string or an object, and whether it includes its stack trace.
  */
 export function sanitizeLogFields(
   fields: Readonly<Record<string, unknown>>,
-  options: SanitizeOptions,
+  { errors, stacks }: {
+    readonly errors: "text" | "object";
+    readonly stacks: boolean;
+  },
 ): [name: string, value: LogValue][] {
-  const walk: Walk = { ...options, left: MAX_LOG_VALUES, ancestors: [] };
-  return Object.entries(sanitizeEntries(Object.entries(fields), walk) ?? {});
+  const ancestors: object[] = [];
+  let valuesLeft = MAX_LOG_VALUES;
+
+  function ofEntries(
+    entries: Iterable<readonly [unknown, unknown]>,
+  ): Record<string, LogValue> {
+    const shown: [string, LogValue][] = [];
+    for (const [key, value] of entries) {
+      if (value === undefined) continue;
+      if (valuesLeft <= 0) {
+        shown.push(["more", "[cut]"]);
+        break;
+      }
+      const name = String(key);
+      shown.push([
+        sanitizeLogText(name),
+        ofValue(isSecretName(name) ? REDACTED : value),
+      ]);
+    }
+    return Object.fromEntries(shown);
+  }
+
+  function ofObject(value: object): LogValue {
+    if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) {
+      return `[${value.byteLength} bytes]`;
+    }
+    if (value instanceof Date) return String(value.toJSON());
+    if (value instanceof URL) return sanitizeLogText(value.href);
+    if (value instanceof Error) {
+      if (errors === "text") return sanitizeLogText(errorText(value, stacks));
+      const { name, message, stack, cause } = value;
+      const code = "code" in value ? value.code : undefined;
+      return ofEntries(
+        Object.entries({
+          name,
+          message,
+          code,
+          cause,
+          stack: stacks ? stack : undefined,
+        }),
+      );
+    }
+    if (!Array.isArray(value) && !(value instanceof Set)) {
+      return ofEntries(value instanceof Map ? value : Object.entries(value));
+    }
+    const shown: LogValue[] = [];
+    for (const item of value) {
+      if (valuesLeft <= 0) return [...shown, "[cut]"];
+      shown.push(ofValue(item));
+    }
+    return shown;
+  }
+
+  function ofValue(value: unknown): LogValue {
+    valuesLeft -= 1;
+    if (typeof value === "number" && Number.isFinite(value)) return value;
+    if (typeof value === "boolean" || value === null) return value;
+    if (typeof value === "function") return "[function]";
+    if (typeof value !== "object") return sanitizeLogText(String(value));
+    if (ancestors.includes(value)) return "[circular]";
+    if (ancestors.length >= MAX_LOG_DEPTH) return "[deep]";
+    ancestors.push(value);
+    try {
+      return ofObject(value);
+    } catch {
+      // A getter threw; the event matters more than this value.
+      return "[unreadable]";
+    } finally {
+      ancestors.pop();
+    }
+  }
+
+  return Object.entries(ofEntries(Object.entries(fields)));
 }

@@ -6,22 +6,15 @@ import {
   jsonBody,
   respondWith,
 } from "../http/define_route.ts";
-import { Problem } from "../http/problem.ts";
+import { busyProblem, Problem } from "../http/problem.ts";
 import type { Route, RouteCall, RouteResponse } from "../http/route.ts";
 import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../http/schemas.ts";
 import type { LocalNode, ReloadOutcome } from "../local_node.ts";
 import type { LogLevel } from "./logger.ts";
 import { METRICS_CONTENT_TYPE } from "./metrics.ts";
 
-const LEVELS = [
-  "debug",
-  "info",
-  "warning",
-  "error",
-] as const satisfies readonly LogLevel[];
-
 const LEVEL_BODY = jsonBody(v.strictObject({
-  level: v.nullable(v.picklist(LEVELS)),
+  level: v.nullable(v.picklist(["debug", "info", "warning", "error"])),
 }));
 /** How long a rendered page is cached. */
 const CACHE_MS = 1000;
@@ -35,7 +28,7 @@ export function processRoutes(
   node: LocalNode,
   renderMetrics: () => Promise<string>,
 ): Route[] {
-  const page = createMetricsPage(renderMetrics, () => node.clock.nowMs());
+  const page = new MetricsPage(renderMetrics, () => node.clock.nowMs());
   return [
     ...["/metrics", "/prometheus"].map((path): Route => ({
       method: "GET",
@@ -135,59 +128,45 @@ export async function reloadConfigFile(
   );
 }
 
-/** The body of `/metrics`, rendered at most once a second. */
-interface MetricsPage {
-  /**
-   * Returns the text.
-   *
-   * @throws {Problem} If the rate limit is exceeded.
-   */
-  read(call: Pick<RouteCall, "from" | "identity">): Promise<string>;
-  /** Drops the cached page. */
-  invalidate(): void;
-}
+/** The body of `/metrics`. Rendering blocks the main thread for milliseconds, and the route may be unauthenticated. */
+export class MetricsPage {
+  readonly #render: () => string | Promise<string>;
+  readonly #nowMs: () => number;
+  /** The responses to callers without a token since the page was rendered, by address. */
+  readonly #answers = new Map<string, number>();
+  #total = 0;
+  #text: string | Promise<string> = "";
+  #untilMs = -Infinity;
 
-/**
- * Creates the cached metrics page. Rendering blocks the main thread for milliseconds, and the route may be
- * unauthenticated.
- *
- * @param render Renders the page.
- * @param nowMs The time.
- */
-export function createMetricsPage(
-  render: () => string | Promise<string>,
-  nowMs: () => number,
-): MetricsPage {
-  let page: {
-    text: Promise<string>;
-    atMs: number;
-    answers: Map<string, number>;
-    total: number;
-  } | null = null;
-  return {
-    read: ({ from, identity }) => {
-      const now = nowMs();
-      if (page === null || now - page.atMs >= CACHE_MS) {
-        page = {
-          text: Promise.resolve(render()),
-          atMs: now,
-          answers: new Map(),
-          total: 0,
-        };
-      }
-      if (identity.right !== null) return page.text;
-      const answers = page.answers.get(from) ?? 0;
-      if (answers < (page.total < BUSY_RESPONSES ? MAX_RESPONSES : 1)) {
-        page.answers.set(from, answers + 1);
-        page.total += 1;
-        return page.text;
-      }
-      throw new Problem(
-        "busy",
+  constructor(render: () => string | Promise<string>, nowMs: () => number) {
+    this.#render = render;
+    this.#nowMs = nowMs;
+  }
+
+  /** @throws {Problem} If the rate limit is exceeded. */
+  read(
+    { from, identity }: Pick<RouteCall, "from" | "identity">,
+  ): string | Promise<string> {
+    const nowMs = this.#nowMs();
+    if (nowMs >= this.#untilMs) {
+      this.#text = this.#render();
+      this.#untilMs = nowMs + CACHE_MS;
+      this.#answers.clear();
+      this.#total = 0;
+    }
+    if (identity.right !== null) return this.#text;
+    const answers = this.#answers.get(from) ?? 0;
+    if (answers >= (this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1)) {
+      throw busyProblem(
         "Too many requests for /metrics came from this address within a second; send a token",
-        { headers: { "retry-after": "1" } },
       );
-    },
-    invalidate: () => void (page = null),
-  };
+    }
+    this.#answers.set(from, answers + 1);
+    this.#total += 1;
+    return this.#text;
+  }
+
+  invalidate(): void {
+    this.#untilMs = -Infinity;
+  }
 }

@@ -20,8 +20,6 @@ export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
  * As root, creates a directory and makes a user its owner. Does nothing if any user but root can change a part of the
  * path: the user must then create it without root's help.
  *
- * @param path The directory.
- * @param account The new owner.
  * @returns Whether it was made.
  */
 export async function makeDirectoryFor(
@@ -43,9 +41,6 @@ export async function makeDirectoryFor(
 /**
  * As root, gives an empty directory, such as a new volume, to a user. Does nothing if the directory has content, or if
  * any user but root can change a part of the path.
- *
- * @param path The directory.
- * @param account The new owner.
  */
 export async function chownEmptyDirectory(
   path: string,
@@ -62,7 +57,6 @@ export async function chownEmptyDirectory(
  * As root, changes the owner of a file without following a symlink.
  *
  * @param path The file, in a directory that only root can change.
- * @param account The user.
  */
 export function chownToAccount(path: string, { uid, gid }: OsAccount): void {
   lchownSync(path, uid, gid);
@@ -105,7 +99,6 @@ export async function makeConfigDirectory(path: string): Promise<void> {
  * Creates files in order and syncs them. Follows no link, replaces nothing, and removes them again if one fails.
  *
  * @param directory A directory of {@linkcode makeConfigDirectory}.
- * @param files The files.
  * @param account For root, the node's user, whose group may read the files. Else null.
  */
 export async function createConfigFiles(
@@ -136,7 +129,6 @@ export async function createConfigFiles(
  * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to
  * a file of root's, and error messages would quote that file.
  *
- * @param path The file.
  * @returns The file's text.
  */
 export async function readTextAsRoot(path: string): Promise<string> {
@@ -199,7 +191,6 @@ function isWritableByUntrusted(
 /**
  * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change.
  *
- * @param path The path.
  * @param trusted The trusted users and groups.
  * @returns The resolved path, or the component at which resolution stopped.
  */
@@ -217,7 +208,7 @@ export async function resolveTrustedPath(
     const [name, ...rest] = left;
     if (name === undefined) return { kind: "there", path: at, info };
     const next = join(at, name);
-    const found = await lstatIfExists(next);
+    const found = await nullIfMissing(Deno.lstat(next));
     if (found === null) return { kind: "missing", path: next, left: rest };
     if (!trusted.uids.includes(found.uid ?? -1)) {
       return { kind: "others", path: next };
@@ -237,8 +228,4 @@ export async function resolveTrustedPath(
 
 function partsOf(path: string): string[] {
   return path.split("/").filter((part) => part !== "" && part !== ".");
-}
-
-async function lstatIfExists(path: string): Promise<Deno.FileInfo | null> {
-  return await nullIfMissing(Deno.lstat(path));
 }

@@ -1,4 +1,4 @@
-import type { OsAccount } from "../../../base/mod.ts";
+import { type OsAccount, withLibc } from "../../../base/mod.ts";
 
 /** Constants of prctl(2) and capset(2). */
 const PR_SET_DUMPABLE = 4;
@@ -7,23 +7,19 @@ const CAPABILITY_VERSION = 0x20080522;
 const CAP_NET_BIND_SERVICE = 1 << 10;
 const RLIMIT_NOFILE = 7;
 
-/** The capabilities to keep after dropping root. */
-interface KeptCapabilities {
-  /** Whether the process may go on to listen on ports below 1024. */
-  readonly lowPorts: boolean;
-}
-
 /**
  * Switches this process from root to another user permanently, with only that user's groups. This applies to all
  * current and future threads.
  *
- * @param account The user.
- * @param kept The capabilities to keep. Child processes do not inherit them.
+ * @param kept Whether the process may go on to listen on ports below 1024. Child processes do not inherit that.
  * @throws {Error} If the system refuses. The process must then exit.
  */
-export function becomeUser(account: OsAccount, kept: KeptCapabilities): void {
+export function becomeUser(
+  account: OsAccount,
+  kept: { readonly lowPorts: boolean },
+): void {
   const { name, uid, gid } = account;
-  withLibc((call) => {
+  withLibc(SYMBOLS, (call) => {
     if (kept.lowPorts) call.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
     // setuid comes last: only root may change the groups.
     const isDone =
@@ -71,23 +67,13 @@ const SYMBOLS = {
 /** The loaded libc functions. */
 type UserLibcCalls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
-/** Opens the C library for the duration of `run`. */
-function withLibc<T>(run: (call: UserLibcCalls) => T): T {
-  const library = Deno.dlopen("libc.so.6", SYMBOLS);
-  try {
-    return run(library.symbols);
-  } finally {
-    library.close();
-  }
-}
-
 /**
  * As root, raises the hard limit of open files for this process and its children.
  *
  * @param files The required limit. A higher limit is kept.
  */
 export function raiseHardFileLimit(files: number): void {
-  withLibc((call) => {
+  withLibc(SYMBOLS, (call) => {
     const limit = new BigUint64Array(2);
     const bytes = new Uint8Array(limit.buffer);
     if (call.getrlimit(RLIMIT_NOFILE, bytes) !== 0) return;

@@ -19,8 +19,7 @@ import {
   type HttpListenerStats,
 } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
-import { describeTlsError } from "../http/tls_files.ts";
-import type { TlsStore } from "../http/tls_store.ts";
+import { describeTlsError, type TlsStore } from "../http/tls.ts";
 
 /** A member proves itself with its second request. */
 const STRANGER_LIMITS = { strangerMs: 5000, strangerBytes: 8 << 20 };

@@ -23,7 +23,7 @@ import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import { logTlsFailures } from "../http/credentials.ts";
 import { Problem, type ProblemCode } from "../http/problem.ts";
-import type { TlsStore } from "../http/tls_store.ts";
+import type { TlsStore } from "../http/tls.ts";
 import { logger } from "../observe/logger.ts";
 import { createPeerDialer } from "./dialer.ts";
 import {

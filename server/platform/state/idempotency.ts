@@ -1,3 +1,4 @@
+import { decodeJson, numbersBetween } from "../../../base/mod.ts";
 import {
   bytesToByteString,
   byteStringToBytes,
@@ -28,15 +29,6 @@ interface StoredResult {
   readonly result: Uint8Array;
 }
 
-/** The results of requests with an idempotency key. Part of the replicated state. */
-export interface IdempotencyTable {
-  /** In the order in which the requests were first applied. */
-  readonly answers: Map<string, StoredResult>;
-  /** The keys with large results, in the same order, and the size of those results. */
-  readonly large: Set<string>;
-  largeBytes: number;
-}
-
 /** The result of looking up an idempotency key. */
 type IdempotencyLookup =
   | { readonly kind: "new" }
@@ -56,40 +48,104 @@ export type ChangeState =
   /** The change can no longer happen. It may have happened earlier, if its key was evicted since. */
   | { readonly kind: "over" };
 
-/** Makes an empty table. */
-export function createIdempotencyTable(): IdempotencyTable {
-  return { answers: new Map(), large: new Set(), largeBytes: 0 };
+/** Identifies a retried request, and detects a different request that reuses the key. */
+export interface IdempotencyKey {
+  /** A 16-byte digest of the caller's key. */
+  readonly key: Uint8Array;
+  /** A 16-byte digest of the request. */
+  readonly fingerprint: Uint8Array;
 }
 
-/** Looks a request up. */
-export function lookUpIdempotencyKey(
-  table: IdempotencyTable,
-  once: IdempotencyKey,
-): IdempotencyLookup {
-  const answer = table.answers.get(bytesToByteString(once.key));
-  if (!answer) return { kind: "new" };
-  const same = answer.fingerprint === bytesToByteString(once.fingerprint);
-  return same
-    ? { kind: "repeated", result: answer.result }
-    : { kind: "reused" };
-}
+/** The results of requests with an idempotency key. Part of the replicated state. */
+export class IdempotencyTable {
+  /** In the order in which the requests were first applied. */
+  readonly #answers = new Map<string, StoredResult>();
+  /** The keys with large results, in the same order. */
+  readonly #large = new Set<string>();
+  #largeBytes = 0;
 
-/** Returns the outcome of a request by its key alone. */
-export function stateOfChange(
-  table: IdempotencyTable,
-  key: Uint8Array,
-): ChangeState {
-  const answer = table.answers.get(bytesToByteString(key));
-  if (!answer) return { kind: "unknown" };
-  if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) {
-    return { kind: "begun" };
+  lookUp({ key, fingerprint }: IdempotencyKey): IdempotencyLookup {
+    const answer = this.#answers.get(bytesToByteString(key));
+    if (!answer) return { kind: "new" };
+    return answer.fingerprint === bytesToByteString(fingerprint)
+      ? { kind: "repeated", result: answer.result }
+      : { kind: "reused" };
   }
-  if (answer.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
-    const hasForgotten = table.answers.size >= MAX_IDEMPOTENCY_KEYS;
-    return { kind: hasForgotten ? "over" : "cancelled" };
+
+  /** The outcome of a request, by its key alone. */
+  stateOf(key: Uint8Array): ChangeState {
+    const answer = this.#answers.get(bytesToByteString(key));
+    if (!answer) return { kind: "unknown" };
+    if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) {
+      return { kind: "begun" };
+    }
+    if (answer.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
+      const mayHaveEvicted = this.#answers.size >= MAX_IDEMPOTENCY_KEYS;
+      return { kind: mayHaveEvicted ? "over" : "cancelled" };
+    }
+    const why = refusalIn(answer.result.subarray(1));
+    return why === null ? { kind: "committed" } : { kind: "refused", why };
   }
-  const why = refusalIn(answer.result.subarray(1));
-  return why === null ? { kind: "committed" } : { kind: "refused", why };
+
+  store({ key, fingerprint }: IdempotencyKey, result: Uint8Array): void {
+    this.#add(key, fingerprint, result);
+    for (const oldest of this.#large) {
+      if (this.#largeBytes <= MAX_LARGE_BYTES) break;
+      this.#dropLargeResult(oldest);
+    }
+    if (this.#answers.size <= MAX_IDEMPOTENCY_KEYS) return;
+    const [oldest = ""] = this.#answers.keys();
+    this.#dropLargeResult(oldest);
+    this.#answers.delete(oldest);
+  }
+
+  /** Captures the table now. The pieces are encoded when they are read. */
+  snapshot(): Iterable<Uint8Array> {
+    const answers = [...this.#answers];
+    return numbersBetween(0, answers.length / RESULTS_PER_PIECE).map((n) =>
+      encodePiece(
+        answers.slice(n * RESULTS_PER_PIECE, (n + 1) * RESULTS_PER_PIECE),
+      )
+    );
+  }
+
+  restore(piece: Uint8Array): void {
+    const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
+    for (let at = 0; at < piece.length;) {
+      const end = at + HEADER_BYTES + view.getUint32(at + 32);
+      this.#add(
+        piece.subarray(at, at + 16),
+        piece.subarray(at + 16, at + 32),
+        piece.slice(at + HEADER_BYTES, end),
+      );
+      at = end;
+    }
+  }
+
+  #add(
+    keyBytes: Uint8Array,
+    fingerprint: Uint8Array,
+    result: Uint8Array,
+  ): void {
+    const key = bytesToByteString(keyBytes);
+    this.#answers.set(key, {
+      fingerprint: bytesToByteString(fingerprint),
+      result,
+    });
+    if (result.length <= LARGE_RESULT_BYTES) return;
+    this.#large.add(key);
+    this.#largeBytes += result.length;
+  }
+
+  #dropLargeResult(key: string): void {
+    const stored = this.#answers.get(key);
+    if (!stored || !this.#large.delete(key)) return;
+    this.#largeBytes -= stored.result.length;
+    this.#answers.set(key, {
+      ...stored,
+      result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
+    });
+  }
 }
 
 /** The key-value store and the log return binary results; all other parts return JSON. */
@@ -97,65 +153,8 @@ function refusalIn(result: Uint8Array): string | null {
   if (result[0] !== OPENING_BRACE) {
     return decodeMachineRefusal(result)?.message ?? null;
   }
-  const said = JSON.parse(new TextDecoder().decode(result));
+  const said = decodeJson<{ kind: string; why: string }>(result);
   return said.kind === "refused" ? said.why : null;
-}
-
-/** Stores a result. */
-export function storeIdempotentResult(
-  table: IdempotencyTable,
-  once: IdempotencyKey,
-  result: Uint8Array,
-): void {
-  const { answers, large } = table;
-  addResult(table, bytesToByteString(once.key), {
-    fingerprint: bytesToByteString(once.fingerprint),
-    result,
-  });
-  for (const oldest of large) {
-    if (table.largeBytes <= MAX_LARGE_BYTES) break;
-    dropLargeResult(table, oldest);
-  }
-  if (answers.size <= MAX_IDEMPOTENCY_KEYS) return;
-  const [oldest = ""] = answers.keys();
-  dropLargeResult(table, oldest);
-  answers.delete(oldest);
-}
-
-function addResult(
-  table: IdempotencyTable,
-  key: string,
-  stored: StoredResult,
-): void {
-  table.answers.set(key, stored);
-  if (stored.result.length <= LARGE_RESULT_BYTES) return;
-  table.large.add(key);
-  table.largeBytes += stored.result.length;
-}
-
-function dropLargeResult(table: IdempotencyTable, key: string): void {
-  const stored = table.answers.get(key);
-  if (!stored || !table.large.delete(key)) return;
-  table.largeBytes -= stored.result.length;
-  table.answers.set(key, {
-    ...stored,
-    result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
-  });
-}
-
-/** Encodes the table as it is now, piece by piece. */
-export function snapshotIdempotencyTable(
-  table: IdempotencyTable,
-): Iterable<Uint8Array> {
-  return encodePieces([...table.answers]);
-}
-
-function* encodePieces(
-  answers: readonly [string, StoredResult][],
-): Iterable<Uint8Array> {
-  for (let at = 0; at < answers.length; at += RESULTS_PER_PIECE) {
-    yield encodePiece(answers.slice(at, at + RESULTS_PER_PIECE));
-  }
 }
 
 function encodePiece(answers: readonly [string, StoredResult][]): Uint8Array {
@@ -172,29 +171,4 @@ function encodePiece(answers: readonly [string, StoredResult][]): Uint8Array {
     at += HEADER_BYTES + result.length;
   }
   return bytes;
-}
-
-/** Restores a piece made by {@linkcode snapshotIdempotencyTable}. */
-export function restoreIdempotencyTable(
-  table: IdempotencyTable,
-  piece: Uint8Array,
-): void {
-  const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
-  let at = 0;
-  while (at < piece.length) {
-    const end = at + HEADER_BYTES + view.getUint32(at + 32);
-    addResult(table, bytesToByteString(piece.subarray(at, at + 16)), {
-      fingerprint: bytesToByteString(piece.subarray(at + 16, at + 32)),
-      result: piece.slice(at + HEADER_BYTES, end),
-    });
-    at = end;
-  }
-}
-
-/** Identifies a retried request, and detects a different request that reuses the key. */
-export interface IdempotencyKey {
-  /** A 16-byte digest of the caller's key. */
-  readonly key: Uint8Array;
-  /** A 16-byte digest of the request. */
-  readonly fingerprint: Uint8Array;
 }

@@ -10,14 +10,9 @@ import type {
 import { decodePartOperation, type PartOperation } from "./envelope.ts";
 import {
   type ChangeState,
-  createIdempotencyTable,
   IDEMPOTENCY_KEY_REUSED,
   IDEMPOTENCY_OK,
-  lookUpIdempotencyKey,
-  restoreIdempotencyTable,
-  snapshotIdempotencyTable,
-  stateOfChange,
-  storeIdempotentResult,
+  IdempotencyTable,
 } from "./idempotency.ts";
 
 /** A piece of a snapshot must fit into one message between nodes. */
@@ -101,7 +96,7 @@ export function valuePart<S, C, R>(
 export class NodeMachine implements RaftStateMachine {
   readonly #parts: ReadonlyMap<number, StatePart>;
   readonly #states: unknown[] = [];
-  #idempotency = createIdempotencyTable();
+  #idempotency = new IdempotencyTable();
   #applied: Index = 0;
 
   constructor(parts: readonly StatePart[]) {
@@ -117,7 +112,7 @@ export class NodeMachine implements RaftStateMachine {
 
   /** The outcome of a call, by its idempotency key. */
   change(key: Uint8Array): ChangeState {
-    return stateOfChange(this.#idempotency, key);
+    return this.#idempotency.stateOf(key);
   }
 
   getLastAppliedIndex(): Index {
@@ -129,20 +124,20 @@ export class NodeMachine implements RaftStateMachine {
     const { once } = operation;
     this.#applied = index;
     if (!once) return this.#apply(operation, index, term);
-    const verdict = lookUpIdempotencyKey(this.#idempotency, once);
+    const verdict = this.#idempotency.lookUp(once);
     if (verdict.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
     if (verdict.kind === "repeated") return verdict.result;
     const result = prefixSection(
       IDEMPOTENCY_OK,
       this.#apply(operation, index, term),
     );
-    storeIdempotentResult(this.#idempotency, once, result);
+    this.#idempotency.store(once, result);
     return result;
   }
 
   createSnapshot(index: Index): Iterable<Uint8Array> {
     return joinSections([
-      [IDEMPOTENCY_SECTION, snapshotIdempotencyTable(this.#idempotency)],
+      [IDEMPOTENCY_SECTION, this.#idempotency.snapshot()],
       ...this.#parts.values().map((part) =>
         [part.id, part.snapshot(this.get(part), index)] as const
       ),
@@ -150,7 +145,7 @@ export class NodeMachine implements RaftStateMachine {
   }
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
-    const idempotency = createIdempotencyTable();
+    const idempotency = new IdempotencyTable();
     const restores = new Map(
       this.#parts.values().map((
         part,
@@ -160,7 +155,7 @@ export class NodeMachine implements RaftStateMachine {
       piece: (data) => {
         const [section = 0, piece] = [data[0], data.subarray(1)];
         if (section === IDEMPOTENCY_SECTION) {
-          restoreIdempotencyTable(idempotency, piece);
+          idempotency.restore(piece);
         } else (restores.get(section) ?? unknownPart(section)).piece(piece);
       },
       done: () => {

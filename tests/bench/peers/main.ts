@@ -15,7 +15,7 @@ import {
 import {
   openTlsStore,
   type TlsStore,
-} from "../../../server/platform/http/tls_store.ts";
+} from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import {
   makeAuthority,
@@ -72,8 +72,6 @@ async function openStore(directory: string): Promise<TlsStore> {
       isCaller: true,
     },
     asksCallers: true,
-    clock,
-    events: { renewed: () => {}, failed: () => {}, ending: () => {} },
   });
 }
 

@@ -12,7 +12,7 @@ import type { HttpListenerStats } from "../../../server/platform/http/connection
 import {
   openTlsStore,
   type TlsStore,
-} from "../../../server/platform/http/tls_store.ts";
+} from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import {
@@ -168,8 +168,6 @@ Deno.test("two nodes keep one stream each way over TLS", () =>
         isCaller: true,
       },
       asksCallers: true,
-      clock: systemClock(),
-      events: { renewed: () => {}, failed: () => {}, ending: () => {} },
     });
     try {
       await assertCarriesInOrder({ tls });

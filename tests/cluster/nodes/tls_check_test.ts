@@ -1,15 +1,13 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { systemClock } from "../../../base/mod.ts";
 import {
+  openTlsStore,
   readTlsFiles,
   TlsError,
   type TlsFiles,
-} from "../../../server/platform/http/tls_files.ts";
-import {
-  openTlsStore,
   type TlsStore,
   verifyTls,
-} from "../../../server/platform/http/tls_store.ts";
+} from "../../../server/platform/http/tls.ts";
+import { configureLogging } from "../../../server/platform/observe/logging.ts";
 import {
   type Authority,
   type CertificateFiles,
@@ -17,7 +15,6 @@ import {
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
 
 const USE = {
   name: { host: "127.0.0.1", setting: "raft.advertise" },
@@ -227,7 +224,7 @@ async function issueAuthority(
 }
 
 interface Told {
-  readonly lines: string[];
+  readonly lines: () => string[];
   readonly store: TlsStore;
 }
 
@@ -237,24 +234,30 @@ async function withStore(
   now: () => Date,
   run: (told: Told) => Promise<void>,
 ): Promise<void> {
-  const lines: string[] = [];
+  const discard = (bytes: Uint8Array): number => bytes.length;
+  const logging = configureLogging({
+    level: "info",
+    format: "text",
+    node: { id: 1, name: "node1" },
+    output: {
+      write: (bytes) => Promise.resolve(discard(bytes)),
+      writeSync: discard,
+    },
+  });
+  const lines = (): string[] =>
+    logging.recent().map(({ level, message }) =>
+      `${level} ${message.replace(/ until=.*/, "")}`
+    );
   const store = await openTlsStore({
     files: filesOf(ground, files),
     use: USE,
     asksCallers: true,
-    clock: systemClock(),
-    now,
-    events: {
-      renewed: (subject) => lines.push(`renewed ${subject}`),
-      failed: (why) => lines.push(`failed ${why}`),
-      ending: (subject, _at, isOver) =>
-        lines.push(`${isOver ? "over" : "ending"} ${subject}`),
-    },
-  });
+  }, now);
   try {
     await run({ lines, store });
   } finally {
     await store.stop();
+    await logging.dispose();
   }
 }
 
@@ -274,7 +277,10 @@ Deno.test("a store takes over what can be used, and keeps what it has otherwise"
         await store.poll();
         await store.poll();
         assertEquals([store.current(), changes], [first, 0]);
-        assertMatch(lines.join("\n"), /^failed raft.tls_cert: .*CN=foreign.*$/);
+        assertMatch(
+          lines().join("\n"),
+          /^error raft.tls_cert: .*CN=foreign.*$/,
+        );
 
         await replaceFiles(await ours.issue("next"), good);
         await store.poll();
@@ -285,7 +291,10 @@ Deno.test("a store takes over what can be used, and keeps what it has otherwise"
           store.current().cert,
           await Deno.readTextFile(good.cert),
         );
-        assertEquals(lines.at(-1), "renewed CN=next");
+        assertEquals(
+          lines().at(-1),
+          'info New certificates for peers are in use subject="CN=next"',
+        );
       },
     );
   }));
@@ -298,11 +307,13 @@ Deno.test("a store tells once a day that its certificate ends, and at once that 
     const now = (): Date => new Date(startMs + hours * HOUR_MS);
     await withStore(ground, files, now, async ({ lines, store }) => {
       for (hours = 0; hours <= 49; hours++) await store.poll();
-      assertEquals(lines, [
-        "ending CN=day",
-        "over CN=day",
-        "over CN=day",
+      const advice = 'put a renewed one in its place subject="CN=day"';
+      const over =
+        `error The certificate for peers has expired: established connections continue, new ones fail; ${advice}`;
+      assertEquals(lines(), [
+        `warning The certificate for peers expires soon; ${advice}`,
+        over,
+        over,
       ]);
-      await until(() => lines.length === 3 || null, { what: "all is told" });
     });
   }));

@@ -8,7 +8,7 @@ import {
 import {
   openTlsStore,
   type TlsStore,
-} from "../../../server/platform/http/tls_store.ts";
+} from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import {
@@ -57,8 +57,6 @@ async function openStore(
     files: { section: "raft", ...files, ca: authority.ca },
     use: { name: { host: HOST, setting: "raft.advertise" }, isCaller: true },
     asksCallers: true,
-    clock: systemClock(),
-    events: { renewed: () => {}, failed: () => {}, ending: () => {} },
   });
 }
 

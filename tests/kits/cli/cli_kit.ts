@@ -1,4 +1,5 @@
 import { type Io, main } from "../../../cli/mod.ts";
+import { jsonSchemaOf } from "../../../server/platform/http/openapi.ts";
 import { freePort } from "../base/ports.ts";
 import {
   routeOfRequest,
@@ -109,7 +110,10 @@ async function completed(
   const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
   const isJson = response.headers.get("content-type") === "application/json";
   if (!response.ok || !isJson || !spec?.schema) return response;
-  const body = withRequiredFields(spec.schema, await response.json());
+  const body = withRequiredFields(
+    jsonSchemaOf(spec.schema),
+    await response.json(),
+  );
   return Response.json(body, { status: response.status });
 }
 

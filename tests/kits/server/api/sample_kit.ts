@@ -1,5 +1,5 @@
 import type * as v from "valibot";
-import { jsonSchemaOf } from "../../../../server/platform/http/define_route.ts";
+import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
 import type { Route } from "../../../../server/platform/http/route.ts";
 import type { JsonOf } from "../../../../server/platform/http/schemas.ts";
 import { idleNode } from "../node_kit.ts";

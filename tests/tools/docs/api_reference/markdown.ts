@@ -1,4 +1,5 @@
 import { present } from "../../../../base/mod.ts";
+import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
 import {
   routeOfRequest,
   type SchemaNode,
@@ -105,10 +106,14 @@ function section(
     ...list("Parameters:", parameters),
     ...list(
       "Body:",
-      fieldLines(route.body?.schema ?? {}, `the body of ${name}`, seen),
+      fieldLines(
+        jsonSchemaOf(route.body?.schema ?? {}),
+        `the body of ${name}`,
+        seen,
+      ),
     ),
     `Response ${Object.keys(answers).join(" or ")}: ${summary}.`,
-    fieldLines(schema ?? {}, name, seen).join("\n"),
+    fieldLines(jsonSchemaOf(schema ?? {}), name, seen).join("\n"),
     "```sh\n" + curl.join(" ") + "\n```",
     "```" + shown + "\n```",
   ];

@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
 import type { JsonSchema } from "../../../../server/platform/http/route.ts";
 import {
   API_ROUTE_TABLE,
@@ -46,7 +47,7 @@ Deno.test("each response in docs/api.md fits its schema and has no undescribed f
     assert(spec, `${method} ${path} has no described response`);
     return spec.schema
       ? schemaViolations(
-        closed(spec.schema),
+        closed(jsonSchemaOf(spec.schema)),
         JSON.parse(response),
         `${method} ${path}`,
       )

@@ -1,5 +1,4 @@
 import { extname, join } from "node:path";
-import { createNodeMetrics } from "../../../../server/platform/observe/node_metrics.ts";
 import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 import { idleNode } from "../../../kits/server/node_kit.ts";
 import { ALERT_RULES, selectorsOf } from "./alerts.ts";
@@ -16,22 +15,9 @@ export function definedMetrics(): {
   type: string;
   help: string;
 }[] {
-  const histograms: ReturnType<typeof definedMetrics> = [];
-  createNodeMetrics({
-    node: { id: 1, name: "", cluster: "", version: "" },
-    status: () => null,
-    peers: () => null,
-    mirror: {
-      histogram: ({ name, help }) => {
-        histograms.push({ name, help, type: "histogram" });
-        return () => {};
-      },
-    },
-  });
-  return [...NODE.local.metrics.registry.readings(), ...histograms].toSorted((
-    a,
-    b,
-  ) => a.name < b.name ? -1 : 1);
+  return NODE.local.metrics.registry.scrape().toSorted((a, b) =>
+    a.name < b.name ? -1 : 1
+  );
 }
 
 /** Lists the metrics that a query uses. */

@@ -1,12 +1,19 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { isIP } from "node:net";
+import { once } from "node:events";
+import { type AddressInfo, isIP } from "node:net";
 import tls from "node:tls";
+import { isDeepStrictEqual } from "node:util";
 import {
+  delayToNextTick,
   explainReadPermission,
   messageOf,
+  present,
+  systemClock,
+  type Timer,
   type TlsErrorCode,
   tlsErrorCodeOf,
 } from "../../../base/mod.ts";
+import { logger } from "../observe/logger.ts";
 
 /** A certificate chain has a few kB. A larger file was named by mistake. */
 const MAX_FILE_BYTES = 1024 * 1024;
@@ -24,6 +31,13 @@ const CLIENT_PURPOSE = "06082b06010505070302";
 const MAX_CHAIN = 10;
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
+const LOG = logger("tls");
+const DAY_MS = 86_400_000;
+/** Daily warnings start this long before expiry, but not before the last third of the certificate's lifetime. */
+const EXPIRY_WARNING_MS = 14 * DAY_MS;
+const EXPIRY_WARNING_SHARE = 1 / 3;
+/** The interval between two polls of the files. */
+const FILE_POLL_INTERVAL_MS = 5000;
 
 /** The paths of the TLS files, and the section that configures them. */
 export interface TlsFiles {
@@ -50,12 +64,12 @@ export class TlsError extends Error {
 /**
  * Reads the configured TLS files.
  *
- * @param files The file paths.
  * @returns The file contents.
  * @throws {TlsError} If a file is unreadable or invalid.
  */
-export async function readTlsFiles(files: TlsFiles): Promise<TlsMaterial> {
-  const { section, cert, key, ca } = files;
+export async function readTlsFiles(
+  { section, cert, key, ca }: TlsFiles,
+): Promise<TlsMaterial> {
   return {
     cert: await readCertificates(`${section}.tls_cert`, cert),
     key: await readKey(`${section}.tls_key`, key),
@@ -63,11 +77,7 @@ export async function readTlsFiles(files: TlsFiles): Promise<TlsMaterial> {
   };
 }
 
-/**
- * Parses all certificates in a PEM text.
- *
- * @param text The text.
- */
+/** Parses all certificates in a PEM text. */
 export function parseCertificates(text: string): X509Certificate[] {
   return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
 }
@@ -91,7 +101,13 @@ async function readCertificates(name: string, path: string): Promise<string> {
 
 async function readKey(name: string, path: string): Promise<string> {
   const text = await readText(name, path);
-  await checkMode(name, path);
+  const mode = (await Deno.stat(path)).mode ?? 0;
+  if ((mode & WORLD_MODE) !== 0) {
+    const shown = (mode & 0o777).toString(8).padStart(3, "0");
+    throw new TlsError(
+      `${name}: the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
+    );
+  }
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
       `${name}: the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
@@ -128,24 +144,10 @@ async function readText(name: string, path: string): Promise<string> {
   );
 }
 
-async function checkMode(name: string, path: string): Promise<void> {
-  const { mode } = await Deno.stat(path);
-  if (mode === null || (mode & WORLD_MODE) === 0) return;
-  const shown = (mode & 0o777).toString(8).padStart(3, "0");
-  throw new TlsError(
-    `${name}: the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
-  );
-}
-
-/** The host by which others reach a node, and the setting that defines it. */
-interface TlsName {
-  readonly host: string;
-  readonly setting: string;
-}
-
 /** How a certificate is used. */
-export interface CertificateUsage {
-  readonly name: TlsName;
+interface CertificateUsage {
+  /** The host by which others reach the node, and the setting that defines it. */
+  readonly name: { readonly host: string; readonly setting: string };
   /** Whether the node also presents it as a client certificate. */
   readonly isCaller: boolean;
 }
@@ -153,58 +155,45 @@ export interface CertificateUsage {
 /**
  * Runs the checks that peers and clients will run on a certificate, so that problems are reported before startup.
  *
- * @param files The file paths.
- * @param material The file contents.
- * @param use How the certificate is used.
- * @param now The date.
- * @returns The certificate.
  * @throws {TlsError} If the certificate would be rejected; the message gives the remedy.
  */
-export function checkCertificate(
+export async function verifyTls(
   files: TlsFiles,
   material: TlsMaterial,
   { name, isCaller }: CertificateUsage,
   now: Date,
-): X509Certificate {
-  const chain = parseCertificates(material.cert);
-  const [own] = chain;
-  if (!own) {
+): Promise<void> {
+  const own = ownCertificate(material.cert);
+  if (!own.checkPrivateKey(createPrivateKey(material.key))) {
+    const { section, cert, key } = files;
     throw new TlsError(
-      `${files.section}.tls_cert: the file holds no certificate`,
+      `${section}.tls_key: the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
     );
   }
-  checkKey(files, own, material.key);
   checkDates(files, own, now);
   if (material.ca !== null) {
-    checkChain(files, own, chain, parseCertificates(material.ca), now);
+    checkChain(
+      files,
+      own,
+      parseCertificates(material.cert),
+      parseCertificates(material.ca),
+      now,
+    );
   }
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
-  return own;
+  if (material.ca !== null) {
+    await testHandshake(files, material, material.ca, isCaller);
+  }
 }
 
-/**
- * Formats a certificate's subject on one line.
- *
- * @param certificate The certificate.
- */
-export function subjectOf({ subject }: X509Certificate): string {
+/** Formats a certificate's subject on one line. */
+function subjectOf({ subject }: X509Certificate): string {
   return subject.replaceAll("\n", ", ") || "no subject";
 }
 
 function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
-}
-
-function checkKey(
-  { section, cert, key }: TlsFiles,
-  own: X509Certificate,
-  pem: string,
-): void {
-  if (own.checkPrivateKey(createPrivateKey(pem))) return;
-  throw new TlsError(
-    `${section}.tls_key: the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
-  );
 }
 
 function checkDates(
@@ -245,7 +234,17 @@ function checkChain(
   let last = own;
   for (let length = 0; length < MAX_CHAIN; length++) {
     const authority = authorities.find((one) => isIssuedBy(last, one));
-    if (authority) return checkAuthority(section, ca, authority, now);
+    if (authority) {
+      const ends = new Date(authority.validTo);
+      if (ends > now) return;
+      throw new TlsError(
+        `${section}.tls_ca: the authority ${
+          subjectOf(authority)
+        } in ${ca} expired on ${
+          formatUtc(ends)
+        }; add its successor, and issue the certificates anew`,
+      );
+    }
     const next = chain.find((one) => one !== last && isIssuedBy(last, one));
     if (!next) break;
     last = next;
@@ -260,28 +259,11 @@ function checkChain(
   );
 }
 
-function checkAuthority(
-  section: string,
-  path: string | null,
-  authority: X509Certificate,
-  now: Date,
-): void {
-  const ends = new Date(authority.validTo);
-  if (ends > now) return;
-  throw new TlsError(
-    `${section}.tls_ca: the authority ${
-      subjectOf(authority)
-    } in ${path} expired on ${
-      formatUtc(ends)
-    }; add its successor, and issue the certificates anew`,
-  );
-}
-
 /** Throws a {@linkcode TlsError} unless a certificate names the host by which others reach this node. */
 export function checkCertificateName(
   { section, cert }: Pick<TlsFiles, "section" | "cert">,
   own: X509Certificate,
-  { host, setting }: TlsName,
+  { host, setting }: CertificateUsage["name"],
 ): void {
   const isIp = isIP(host) !== 0;
   const isNamed = isIp
@@ -354,28 +336,47 @@ export function describeTlsError(error: unknown): string | null {
   return code && EXPLANATIONS[code];
 }
 
-/**
- * Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature.
- *
- * @param files The file paths.
- * @param material The file contents, including the CAs.
- * @param isCaller Whether the node also presents its certificate as a client.
- * @throws {TlsError} If the handshake fails.
- */
-export async function testHandshake(
+/** Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature. */
+async function testHandshake(
   { section, cert, ca }: TlsFiles,
-  material: TlsMaterial & { readonly ca: string },
+  { cert: chain, key }: TlsMaterial,
+  authorities: string,
   isCaller: boolean,
 ): Promise<void> {
   const server = tls.createServer({
-    cert: material.cert,
-    key: material.key,
-    ca: material.ca,
+    cert: chain,
+    key,
+    ca: authorities,
     requestCert: isCaller,
     rejectUnauthorized: isCaller,
   });
+  const greeted = Promise.withResolvers<void>();
+  server.on("secureConnection", (socket) => {
+    socket.on("error", () => {});
+    socket.end();
+    greeted.resolve();
+  });
+  server.on("tlsClientError", greeted.reject);
+  const timer = setTimeout(
+    () => greeted.reject(new Error("the handshake timed out")),
+    HANDSHAKE_TIMEOUT_MS,
+  );
+  using cleanup = new DisposableStack();
+  const connect = async (): Promise<void> => {
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    const conn = await Deno.connectTls({
+      hostname: "127.0.0.1",
+      port: (server.address() as AddressInfo).port,
+      caCerts: [authorities],
+      // The name was checked already, and the test can only connect to loopback.
+      unsafelyDisableHostnameVerification: true,
+      ...isCaller && { cert: chain, key },
+    });
+    cleanup.defer(() => conn.close());
+    await conn.handshake();
+  };
   try {
-    await runHandshake(server, material, isCaller);
+    await Promise.all([connect(), greeted.promise]);
   } catch (error) {
     throw new TlsError(
       `${section}.tls_cert: the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
@@ -384,61 +385,167 @@ export async function testHandshake(
       { cause: error },
     );
   } finally {
+    clearTimeout(timer);
     server.close();
   }
 }
 
-async function runHandshake(
-  server: tls.Server,
-  { cert, key, ca }: TlsMaterial & { readonly ca: string },
-  isCaller: boolean,
-): Promise<void> {
-  const listening = Promise.withResolvers<void>();
-  const greeted = Promise.withResolvers<void>();
-  server.on("secureConnection", (socket) => {
-    socket.on("error", () => {});
-    socket.end();
-    greeted.resolve();
-  });
-  server.on("tlsClientError", greeted.reject);
-  server.on("error", listening.reject);
-  server.listen(0, "127.0.0.1", listening.resolve);
-  await listening.promise;
-  const address = server.address();
-  const port = typeof address === "object" ? address?.port ?? 0 : 0;
-  const timer = setTimeout(
-    () => greeted.reject(new Error("the handshake timed out")),
-    HANDSHAKE_TIMEOUT_MS,
-  );
-  try {
-    const [conn] = await Promise.all([
-      connectClient(port, ca, isCaller ? { cert, key } : null),
-      greeted.promise,
-    ]);
-    conn.close();
-  } finally {
-    clearTimeout(timer);
-  }
+/** {@linkcode readTlsFiles} has checked that there is one. */
+function ownCertificate(chain: string): X509Certificate {
+  return present(parseCertificates(chain)[0], "the first certificate");
 }
 
-async function connectClient(
-  port: number,
-  ca: string,
-  shown: { readonly cert: string; readonly key: string } | null,
-): Promise<Deno.TlsConn> {
-  const conn = await Deno.connectTls({
-    hostname: "127.0.0.1",
-    port,
-    caCerts: [ca],
-    // The name was checked already, and the test can only connect to loopback.
-    unsafelyDisableHostnameVerification: true,
-    ...(shown ?? {}),
+/** A certificate's files and its use. */
+export interface TlsRequirement {
+  readonly files: TlsFiles;
+  readonly use: CertificateUsage;
+  /** Whether clients must present a certificate signed by `files.ca`. */
+  readonly asksCallers: boolean;
+}
+
+/** Provides a listener's certificates. */
+export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
+
+/** Certificates that are reloaded when their files change. */
+export type TlsStore = FileWatcher<TlsMaterial> & {
+  readonly asksCallers: boolean;
+  expiresAt(): Date;
+};
+
+/**
+ * Reads and verifies certificates, then watches their files.
+ *
+ * @throws {TlsError} If the certificates are unusable.
+ */
+export async function openTlsStore(
+  { files, use, asksCallers }: TlsRequirement,
+  now = (): Date => new Date(),
+): Promise<TlsStore> {
+  const whose = files.section === "api" ? "the API" : "peers";
+  const initial = await readTlsFiles(files);
+  await verifyTls(files, initial, use, now());
+  let own = ownCertificate(initial.cert);
+  let warnedAtMs = -Infinity;
+  const expiresAt = (): Date => new Date(own.validTo);
+  const logFields = (): Record<string, string> => ({
+    subject: subjectOf(own),
+    until: expiresAt().toISOString(),
   });
-  try {
-    await conn.handshake();
-    return conn;
-  } catch (error) {
-    conn.close();
-    throw error;
+
+  function warnIfExpiring(): void {
+    const [nowMs, endMs] = [now().getTime(), Date.parse(own.validTo)];
+    const lifeMs = endMs - Date.parse(own.validFrom);
+    if (
+      endMs - nowMs > Math.min(EXPIRY_WARNING_MS, lifeMs * EXPIRY_WARNING_SHARE)
+    ) return;
+    const isOver = endMs <= nowMs;
+    // Report the expiry itself at once, regardless of the last warning.
+    const isNews = isOver && warnedAtMs < endMs;
+    if (!isNews && nowMs - warnedAtMs < DAY_MS) return;
+    warnedAtMs = nowMs;
+    LOG[isOver ? "error" : "warning"](
+      isOver
+        ? `The certificate for ${whose} has expired: established connections continue, new ones fail; put a renewed one in its place`
+        : `The certificate for ${whose} expires soon; put a renewed one in its place`,
+      logFields(),
+    );
+  }
+
+  warnIfExpiring();
+  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(
+    initial,
+    async () => {
+      warnIfExpiring();
+      const found = await readTlsFiles(files);
+      if (!isDeepStrictEqual(found, watcher.current())) {
+        await verifyTls(
+          files,
+          found,
+          use,
+          now(),
+        );
+      }
+      return found;
+    },
+    (why) =>
+      LOG.error(`${why}; until then the certificates read before stay in use`),
+  );
+  watcher.onChange(() => {
+    own = ownCertificate(watcher.current().cert);
+    warnedAtMs = -Infinity;
+    LOG.info(`New certificates for ${whose} are in use`, logFields());
+  });
+  watcher.start();
+  return Object.assign(watcher, { asksCallers, expiresAt });
+}
+
+/**
+ * Polls files every few seconds and applies changes. Files are not replaced atomically, so a new value or a failure
+ * counts only when two polls in a row see it.
+ */
+export class FileWatcher<T> {
+  #current: T;
+  readonly #read: () => Promise<T>;
+  readonly #onFailure: (why: string) => void;
+  readonly #listeners = new Set<() => void>();
+  /** What the last poll saw, and how many polls in a row saw it. */
+  #seen: { value: T } | { why: string } | null = null;
+  #times = 0;
+  #polling = Promise.resolve();
+  #timer: Timer | null = null;
+  #isStopped = false;
+
+  /** `onFailure` is called once for each distinct failure. */
+  constructor(
+    initial: T,
+    read: () => Promise<T>,
+    onFailure: (why: string) => void,
+  ) {
+    this.#current = initial;
+    this.#read = read;
+    this.#onFailure = onFailure;
+  }
+
+  /** The value in use. It stays when the files are unusable. */
+  current(): T {
+    return this.#current;
+  }
+
+  /** Polls at multiples of the interval, so that all watchers share one wake-up. */
+  start(): void {
+    if (this.#isStopped) return;
+    const clock = systemClock();
+    this.#timer = clock.after(
+      delayToNextTick(clock.nowMs(), FILE_POLL_INTERVAL_MS),
+      () => this.poll().then(() => this.start()),
+    );
+  }
+
+  /** Returns a function that unsubscribes. */
+  onChange(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  poll(): Promise<void> {
+    return this.#polling = this.#polling.then(async () => {
+      const seen = await this.#read().then(
+        (value) => ({ value }),
+        (error) => ({ why: messageOf(error) }),
+      );
+      this.#times = isDeepStrictEqual(seen, this.#seen) ? this.#times + 1 : 1;
+      this.#seen = seen;
+      if (this.#times !== 2 || this.#isStopped) return;
+      if ("why" in seen) return this.#onFailure(seen.why);
+      if (isDeepStrictEqual(seen.value, this.#current)) return;
+      this.#current = seen.value;
+      for (const listener of this.#listeners) listener();
+    });
+  }
+
+  stop(): Promise<void> {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    return this.#polling;
   }
 }

@@ -1,15 +1,9 @@
+import type { Context, Span } from "@opentelemetry/api";
 import { assertEquals } from "@std/assert";
 import type { Entry, RaftStateMachine } from "../../../raft/mod.ts";
 import { KV } from "../../kv/state.ts";
 import { encodePartOperation } from "../state/envelope.ts";
-import {
-  createTracing,
-  type Otel,
-  type OtelContext,
-  type Span,
-  SPAN_KEY,
-  type Tracing,
-} from "./tracing.ts";
+import { type Otel, SPAN_KEY, Telemetry } from "./telemetry.ts";
 
 /** A span as it was made, with what it came to. */
 interface Made {
@@ -19,19 +13,20 @@ interface Made {
   status: string;
 }
 
-const NO_CONTEXT: OtelContext = contextOf(new Map());
+const NO_CONTEXT: Context = contextOf(new Map());
 
-function contextOf(values: ReadonlyMap<symbol, unknown>): OtelContext {
+function contextOf(values: ReadonlyMap<symbol, unknown>): Context {
   return {
     getValue: (key) => values.get(key),
     setValue: (key, value) => contextOf(new Map([...values, [key, value]])),
+    deleteValue: () => NO_CONTEXT,
   };
 }
 
 /** What notes the spans that it is asked for; their ids count up. */
 function fakeOtel(): { otel: Otel; made: Made[] } {
   const made: Made[] = [];
-  const startSpan = (name: string, context: OtelContext): Span => {
+  const startSpan = (name: string, context: Context): object => {
     const parent = context.getValue(SPAN_KEY) as Span | undefined;
     const one: Made = {
       name,
@@ -50,12 +45,14 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
     };
   };
   const otel = {
-    tracer: {
-      startSpan: (name: string, _: unknown, context: OtelContext) =>
-        startSpan(name, context),
+    tracerProvider: {
+      getTracer: () => ({
+        startSpan: (name: string, _: unknown, context: Context) =>
+          startSpan(name, context),
+      }),
     },
-    meter: {},
-    active: () => NO_CONTEXT,
+    meterProvider: { getMeter: () => ({}) },
+    contextManager: { active: () => NO_CONTEXT },
   };
   return { otel: otel as unknown as Otel, made };
 }
@@ -85,7 +82,7 @@ function machineOf(): RaftStateMachine {
   };
 }
 
-function apply(tracing: Tracing, entry: Entry): void {
+function apply(tracing: Telemetry, entry: Entry): void {
   tracing.applying(entry);
   const { data, index } = entry;
   tracing.machine(machineOf())
@@ -102,8 +99,8 @@ function stateOf(made: readonly Made[]): string[] {
 
 Deno.test("on the leader a proposal leads to its commit and its apply", () => {
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 1 });
-  const proposal = tracing.propose({});
+  const tracing = new Telemetry(otel, 1, "1.2.3");
+  const proposal = tracing.propose("kv", 1);
   const entry = entryOf(7, proposal.mark);
   tracing.appending([entry], true);
   assertEquals(stateOf(made), [
@@ -121,8 +118,8 @@ Deno.test("on the leader a proposal leads to its commit and its apply", () => {
 
 Deno.test("elsewhere it is forwarded until its entry has come back", () => {
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 2 });
-  const proposal = tracing.propose({});
+  const tracing = new Telemetry(otel, 1, "1.2.3");
+  const proposal = tracing.propose("kv", 2);
   tracing.appending([entryOf(6, null)], false);
   assertEquals(stateOf(made)[1], "pgraft.forward in 1 open");
   tracing.appending([entryOf(7, proposal.mark)], false);
@@ -132,8 +129,8 @@ Deno.test("elsewhere it is forwarded until its entry has come back", () => {
 
 Deno.test("a proposal that fails ends with its forward, and says why", () => {
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 2 });
-  tracing.propose({}).ended("no_quorum");
+  const tracing = new Telemetry(otel, 1, "1.2.3");
+  tracing.propose("kv", 2).ended("no_quorum");
   assertEquals(stateOf(made), [
     "pgraft.propose in none ended no_quorum",
     "pgraft.forward in 1 ended",
@@ -142,8 +139,8 @@ Deno.test("a proposal that fails ends with its forward, and says why", () => {
 
 Deno.test("a commit that another leader's entry takes the place of is over", () => {
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 1 });
-  const { mark } = tracing.propose({});
+  const tracing = new Telemetry(otel, 1, "1.2.3");
+  const { mark } = tracing.propose("kv", 1);
   tracing.appending([entryOf(7, mark)], true);
   tracing.appending([entryOf(7, null)], false);
   apply(tracing, entryOf(7, null));
@@ -153,10 +150,10 @@ Deno.test("a commit that another leader's entry takes the place of is over", () 
 
 Deno.test("what is applied again after a restart, or was never traced, has no spans", () => {
   const first = fakeOtel();
-  const { mark } = createTracing(first.otel, { id: 1, leaderId: () => 1 })
-    .propose({});
+  const { mark } = new Telemetry(first.otel, 1, "1.2.3")
+    .propose("kv", 1);
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 1 });
+  const tracing = new Telemetry(otel, 1, "1.2.3");
   apply(tracing, entryOf(7, mark));
   tracing.appending([entryOf(8, null)], true);
   apply(tracing, entryOf(8, null));
@@ -165,8 +162,8 @@ Deno.test("what is applied again after a restart, or was never traced, has no sp
 
 Deno.test("entries that are never applied do not add up", () => {
   const { otel, made } = fakeOtel();
-  const tracing = createTracing(otel, { id: 1, leaderId: () => 1 });
-  const { mark } = tracing.propose({});
+  const tracing = new Telemetry(otel, 1, "1.2.3");
+  const { mark } = tracing.propose("kv", 1);
   for (let index = 1; index <= 10_000; index++) {
     tracing.appending([entryOf(index, mark)], true);
   }

@@ -1,0 +1,39 @@
+import { readProcessStat, setNice } from "../../../base/mod.ts";
+import { logger } from "../observe/logger.ts";
+
+const LOG = logger("node");
+
+/**
+ * Raises the scheduling priority of all threads of this process. Failover must not queue behind PostgreSQL's
+ * backends: hundreds of them wake at once when the postmaster dies.
+ *
+ * @param nice The value as in nice(1); 0 changes nothing.
+ */
+export function raisePriority(nice: number): void {
+  if (nice === 0) return;
+  const refused = setNice(nice);
+  if (refused !== null) {
+    return LOG.info(
+      "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
+        "grant it CAP_SYS_NICE, or set nice = 0 in [node]",
+      { why: refused },
+    );
+  }
+  for (const { name } of Deno.readDirSync("/proc/self/task")) {
+    setNice(nice, Number(name));
+  }
+  raiseSession(nice);
+}
+
+/**
+ * With autogroup scheduling the kernel shares CPU between sessions, and each PostgreSQL backend is its own session.
+ * Raise ours only if this process leads it, as a service does: a terminal's session has other processes.
+ */
+function raiseSession(nice: number): void {
+  if (readProcessStat(Deno.pid)?.session !== Deno.pid) return;
+  try {
+    Deno.writeTextFileSync("/proc/self/autogroup", String(nice));
+  } catch {
+    // The kernel has no autogroup scheduling.
+  }
+}
