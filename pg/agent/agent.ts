@@ -1,104 +1,79 @@
 import {
   backoffMs,
-  connectTo,
   delayToNextTick,
-  type HostPort,
   messageOf,
   pause,
-  pollUntil,
-  withDeadline,
   withTimeout,
 } from "../../base/mod.ts";
 import {
+  countsForQuorum,
   currentPrimary,
-  newestEpoch,
-  requiredStandbyCount,
+  type MemberId,
+  newestRule,
 } from "../cluster/mod.ts";
 import {
   type AgentStep,
-  isEligible,
+  type DataView,
   isFenced,
   isPledging,
+  isSealed,
   isWaiting,
   KEEPS_VIEW,
   type LocalView,
   mayStartUnconfirmed,
   plan,
+  plannedStopOf,
+  primaryFailureOf,
+  reportOf,
+  type ServerView,
 } from "../policy/mod.ts";
-import { type AgentState, loadAgentState } from "./agent_state.ts";
-import { keepCheckpointed } from "./checkpoints.ts";
-import { proveConfiguration, reconcileConfig } from "./configuring.ts";
-import { executeStep } from "./execute_step.ts";
+import { Context, Reports, Stopwatch } from "./context.ts";
+import { Jobs } from "./jobs.ts";
+import { MemberDuties } from "./membership.ts";
+import { Observer } from "./observer.ts";
 import {
-  AGENT_POLL_MS,
+  type AgentOptions,
+  localMachine,
+  type Machine,
+  type ProbeTotals,
+} from "./ports.ts";
+import { Primary } from "./primary.ts";
+import {
   heartbeatIntervalMs,
-  holdGuard,
-  pollIntervalMs,
-  releaseGuard,
-} from "./guarding.ts";
-import { cleanUpOrphans, dropOldData, endStaleJob } from "./job_runner.ts";
-import {
-  clearFailures,
-  confirmClusterState,
-  expireView,
-  logOnce,
-  recordFailure,
-  recordStart,
-  setViewReusable,
-} from "./latest_view.ts";
-import { reconcileLogicalSlots } from "./logical_slots.ts";
-import {
-  keepNextStartClosed,
-  leaveDeadTimeline,
-  reloadIfRequested,
-  restartWithPrimaryLimits,
-  rotateServerLog,
-} from "./maintenance.ts";
-import { runPendingTask } from "./member_tasks.ts";
-import { observeNode, refreshView } from "./observe_node.ts";
-import { hurryStreaming, recordSignOfLife } from "./observe_standby.ts";
-import type { Agent, AgentOptions } from "./ports.ts";
-import { probeUntilStopped } from "./probing.ts";
-import { reconcileHba } from "./reconcile_hba.ts";
-import { noteLateness, repeatOverdueReport, reportStopping } from "./report.ts";
-import { reconcileLogin, undoDrift } from "./server_files.ts";
-import { closeServer } from "./standby_steps.ts";
-import { awaitHeldReaders, stopServer } from "./stop_server.ts";
-import { rotatePassword, updateDurableState } from "./stores.ts";
-import { retainWal } from "./wal_supply.ts";
+  ServerControl,
+  type ServerParts,
+} from "./server.ts";
+import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
+import { Slots } from "./slots.ts";
+import { Store } from "./stores.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
 /** The delay after a failed step. It doubles with each failure. */
 const RETRY = { firstMs: 50, maxMs: 2000 };
-/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
-const FOUNDING_FAILED_MS = 30_000;
-
-/**
- * How long an observation counts as current. This saves little: the winner skipped one observation before a step in 7
- * measured failovers. But it keeps a waiting agent's observations apart. Without it each wake-up would query
- * PostgreSQL again.
- */
-const YOUNG_MS = 5;
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
 /** The interval between repeated log lines about waiting for a leader. */
 const LOG_INTERVAL_MS = 60_000;
 /** A report is overdue after this part of an election timeout. One tick later it is still in time. */
 const OVERDUE = 0.55;
-/** How long a shutdown waits for its announcement, and then for the new primary. */
-const LEAVE_TIMEOUT_MS = 1500;
-/** How long a switchover may be prepared. A container gets ten seconds for all of its stop. */
-const PREPARE_TIMEOUT_MS = 6000;
-/** When all nodes are stopped at once, the reports that say so arrive within this time. */
-const OTHERS_STOP_MS = 150;
-
-/** The poll interval of that wait. */
-const LEAVE_POLL_MS = 10;
 /** The interval between checks that a removed node's PostgreSQL is still stopped. */
 const REMOVED_POLL_MS = 1000;
 /** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
+/** The idle poll interval. Events wake the agent earlier. */
+const AGENT_POLL_MS = 500;
+/** The interval in mode off, where a primary must notice its isolation in time (R30). */
+const OFF_POLL_MS = 200;
+/** The interval while the primary's agent is stopped on purpose. */
+const AWAY_POLL_MS = 250;
+/** The interval while the primary may have failed, or an epoch begins. */
+const ALARM_POLL_MS = 10;
+/** How long fast polling lasts after the primary's agent is lost, and the interval afterwards. */
+const ALARM_MS = 500;
+const LATE_POLL_MS = 50;
+/** By this time after an opening, every held session has moved or ended. */
+const UNLOGGED_REPORT_MS = 60_000;
 
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
 const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
@@ -119,430 +94,581 @@ const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set([
   "rewind",
 ]);
 
-/**
- * Starts the agent. It reconciles the local PostgreSQL with the replicated state, step by step, and reports its
- * observations to all members.
- *
- * @param options The node, its PostgreSQL, and its interface to the cluster.
- * @returns The agent.
- */
-export async function startAgent(options: AgentOptions): Promise<Agent> {
-  const { directory, instance, clock } = options;
-  await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  const agent = await loadAgentState(options);
-  instance.onConnectionLost(() => agent.waker.wake());
-  const forget = options.ports.onChange(() => agent.waker.wake());
-  const probing = Promise.all([
-    probeUntilStopped(agent),
-    beatUntilStopped(agent),
-  ]);
-  const running = run(agent);
-  const registering = keepRegistered(agent);
-  return {
-    probeTotals: () => agent.probe.totals,
-    wake: () => agent.waker.wake(),
-    report(): void {
-      expireView(agent);
-      agent.waker.wake();
-    },
-    async stop(onStop): Promise<void> {
-      reportStopping(agent);
-      await announceShutdown(agent, onStop);
-      forget();
-      agent.stopping.abort();
-      agent.waker.wake();
-      const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
-      await withTimeout(Promise.all([probing, running, registering]), limits);
-      await withTimeout(agent.tasks.settled(), limits);
-      await end(agent, onStop);
-    },
+/** Starts an agent with the files that an earlier one has left. */
+export async function startAgent(
+  options: AgentOptions,
+  machine: Machine = localMachine(options.directory),
+): Promise<Agent> {
+  const ctx = new Context(options, machine, await Store.open(machine));
+  const files = new ServerFiles(ctx);
+  const parameters = new ClusterParameters(ctx, files);
+  await parameters.load();
+  await files.load();
+  const reports = new Reports(ctx);
+  return new Agent({
+    ctx,
+    files,
+    parameters,
+    reports,
+    observer: new Observer(ctx, files, reports),
+  });
+}
+
+/** Reconciles the local PostgreSQL with the replicated state, step by step, and reports its observations to all members. */
+export class Agent {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #parameters: ClusterParameters;
+  readonly #observer: Observer;
+  readonly #reports: Reports;
+  readonly #rules: ClientRules;
+  readonly #server: ServerControl;
+  readonly #primary: Primary;
+  readonly #jobs: Jobs;
+  readonly #slots: Slots;
+  readonly #duties: MemberDuties;
+  readonly #unsubscribe: () => void;
+  readonly #loops: Promise<unknown>;
+  /** Resolves when the running observation is done. */
+  #observing: Promise<unknown> = Promise.resolve();
+  /** Whether a read-index has succeeded since the process started (R15). */
+  #isConfirmed = false;
+  #leaderSeenAtMs: number;
+  #isAskingLeader = false;
+  /** The conditions whose duration matters. */
+  readonly #since = {
+    phase: new Stopwatch(),
+    rule: new Stopwatch(),
+    progress: new Stopwatch(),
+    lost: new Stopwatch(),
+    alarm: new Stopwatch(),
   };
-}
 
-async function end(agent: AgentState, onStop: "keep" | "stop"): Promise<void> {
-  const { instance } = agent.options;
-  if (onStop === "stop" && await instance.postmaster()) {
-    await awaitHeldReaders(agent);
-    await instance.stop("fast");
+  constructor(parts: ServerParts) {
+    const { ctx, files, observer } = parts;
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#parameters = parts.parameters;
+    this.#observer = observer;
+    this.#reports = parts.reports;
+    this.#rules = new ClientRules(ctx, files);
+    const server = this.#server = new ServerControl(parts);
+    this.#primary = new Primary(parts, server);
+    this.#jobs = new Jobs(ctx, server);
+    this.#slots = new Slots(parts);
+    this.#duties = new MemberDuties(parts, server, this.#jobs);
+    this.#leaderSeenAtMs = ctx.nowMs;
+    ctx.pg.onConnectionLost(() => this.wake());
+    this.#unsubscribe = ctx.ports.onChange(() => this.wake());
+    this.#loops = Promise.all([
+      observer.probe.probeUntilStopped(),
+      observer.probe.measureUntilStopped(),
+      this.#beat(),
+      this.#run(),
+      this.#keepRegistered(),
+    ]);
   }
-  await releaseGuard(agent);
-  await instance.close();
-}
 
-async function run(agent: AgentState): Promise<void> {
-  await Promise.all([confirm(agent), startUnconfirmed(agent)]);
-  while (!agent.stopping.signal.aborted) {
-    try {
-      await reconcileOnce(agent);
-    } catch (error) {
-      await noteFailure(agent, messageOf(error));
+  /** What the write probe has committed so far. */
+  probeTotals(): ProbeTotals {
+    return this.#observer.probe.totals;
+  }
+
+  /** Triggers an observation at once. */
+  wake(): void {
+    this.#ctx.waker.wake();
+  }
+
+  /** Sends a report as soon as it can, also if the last observation is recent. */
+  report(): void {
+    this.#ctx.expireView();
+    this.wake();
+  }
+
+  /** Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. */
+  async stop(onStop: "keep" | "stop"): Promise<void> {
+    const { clock, stopping, tasks, pg } = this.#ctx;
+    this.#reports.agentStops();
+    await this.#duties.leave(onStop);
+    this.#unsubscribe();
+    stopping.abort();
+    this.wake();
+    const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
+    await withTimeout(this.#loops, limits);
+    await withTimeout(tasks.settled(), limits);
+    if (onStop === "stop" && await pg.processes.postmaster()) {
+      await this.#server.awaitHeldReaders();
+      await pg.stop("fast");
     }
+    await this.#server.releaseGuard();
+    await pg.close();
   }
-}
 
-/** After a restart of all nodes, recovery need not wait for the election. */
-async function startUnconfirmed(agent: AgentState): Promise<void> {
-  const { ports, log } = agent.options;
-  try {
-    const view = await observeNode(agent);
-    if (agent.contact.isConfirmed || ports.isRemoved()) return;
-    if (!mayStartUnconfirmed(ports.state(), view)) return;
-    await executeWhileReporting(agent, { kind: "start" });
-  } catch (error) {
-    log("warning", messageOf(error));
-  }
-  expireView(agent);
-}
-
-/** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
-async function confirm(agent: AgentState): Promise<void> {
-  const { ports, log, clock } = agent.options;
-  let loggedAtMs = -Infinity;
-  while (!agent.stopping.signal.aborted && !agent.contact.isConfirmed) {
-    if (ports.isRemoved()) return;
-    try {
-      await confirmClusterState(agent);
-    } catch (error) {
-      if (clock.nowMs() - loggedAtMs >= LOG_INTERVAL_MS) {
-        loggedAtMs = clock.nowMs();
-        log("info", `Waiting for a leader: ${messageOf(error)}`);
+  async #run(): Promise<void> {
+    const ctx = this.#ctx;
+    await Promise.all([this.#confirm(), this.#startUnconfirmed()]);
+    while (!ctx.stopping.signal.aborted) {
+      try {
+        await this.#reconcile();
+      } catch (error) {
+        if (ctx.stopping.signal.aborted) return;
+        ctx.expireView();
+        ctx.failures.record(messageOf(error));
+        await ctx.waker.sleep(backoffMs(ctx.failures.count, RETRY));
       }
-      await superviseWithoutQuorum(agent);
-      await agent.waker.sleep(AGENT_POLL_MS);
     }
   }
-}
 
-/**
- * Without a quorum the state cannot be trusted, but a primary that was left running is still supervised. It gets a
- * guard, and is fenced when no standby confirms commits (R8, R28).
- */
-async function superviseWithoutQuorum(agent: AgentState): Promise<void> {
-  try {
-    const view = await observeNode(agent);
-    await guardRunningPrimary(agent);
+  /** After a restart of all nodes, recovery need not wait for the election. */
+  async #startUnconfirmed(): Promise<void> {
+    const ctx = this.#ctx;
+    try {
+      const view = await this.#observe();
+      if (
+        this.#isConfirmed || ctx.ports.isRemoved() ||
+        !mayStartUnconfirmed(ctx.state, view)
+      ) return;
+      await this.#executeWhileReporting({ kind: "start" });
+    } catch (error) {
+      ctx.warn(error);
+    }
+    ctx.expireView();
+  }
+
+  /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
+  async #confirm(): Promise<void> {
+    const { ports, log, clock, stopping, waker, warn } = this.#ctx;
+    let loggedAtMs = -Infinity;
+    while (
+      !stopping.signal.aborted && !this.#isConfirmed && !ports.isRemoved()
+    ) {
+      try {
+        await ports.confirm();
+        this.#isConfirmed = true;
+      } catch (error) {
+        if (clock.nowMs() - loggedAtMs >= LOG_INTERVAL_MS) {
+          loggedAtMs = clock.nowMs();
+          log("info", `Waiting for a leader: ${messageOf(error)}`);
+        }
+        await this.#superviseWithoutQuorum().catch(warn);
+        await waker.sleep(AGENT_POLL_MS);
+      }
+    }
+  }
+
+  /**
+   * Without a quorum the state cannot be trusted, but a primary that was left running is still supervised. It gets a
+   * guard, and is fenced when no standby confirms commits (R8, R28).
+   */
+  async #superviseWithoutQuorum(): Promise<void> {
+    const view = await this.#observe();
+    await this.#server.reconcileGuard();
     const isOpen = view.server.kind === "primary" &&
-      agent.files.rendered.hba !== "closed";
-    if (!isOpen || !isFenced(agent.options.ports.state(), view)) return;
-    agent.options.log(
+      this.#files.rendered.hba !== "closed";
+    if (!isOpen || !isFenced(this.#ctx.state, view)) return;
+    this.#ctx.log(
       "warning",
       "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader",
     );
-    await closeServer(agent);
-  } catch (error) {
-    agent.options.log("warning", messageOf(error));
+    await this.#server.close();
   }
-}
 
-async function reconcileOnce(agent: AgentState): Promise<void> {
-  if (agent.options.ports.isRemoved()) return await stopRemovedServer(agent);
-  const before = agent.observed.view?.server.kind;
-  const view = recentView(agent) ?? await observeNode(agent);
-  setViewReusable(agent, false);
-  const { kind } = view.server;
-  const isKeptStopped = agent.options.ports.state().members.get(view.id)
-    ?.stopped;
-  if (kind === "leftovers" && kind !== before && !isKeptStopped) {
-    await cleanUpOrphans(agent, view);
-  }
-  await noteConsistent(agent, view);
-  await undoDrift(agent);
-  await reconcileLogicalSlots(agent, view);
-  await restartWithPrimaryLimits(agent);
-  await leaveDeadTimeline(agent);
-  keepCheckpointed(agent);
-  endStaleJob(agent);
-  const step = plan(agent.options.ports.state(), view);
-  if (isWaiting(step)) {
-    if (agent.jobs.running === null && !isFoundingFailed(agent)) {
-      clearFailures(agent);
+  /** Observes, plans, and executes one step or waits. */
+  async #reconcile(): Promise<void> {
+    const ctx = this.#ctx;
+    const server = this.#server;
+    const jobs = this.#jobs;
+    if (ctx.ports.isRemoved()) {
+      // Clients would read stale data here. The data is kept.
+      if (ctx.pg.processes.isOccupied()) {
+        await server.stop("fast", "This node was removed from the cluster");
+      }
+      return await ctx.waker.sleep(REMOVED_POLL_MS);
     }
-    hurryStreaming(agent, view);
-    if (step.kind === "keep") logOnce(agent, step.why);
-    await guardRunningPrimary(agent);
-    await retainWal(agent);
-    await reconcileLogin(agent);
-    await reconcileConfig(agent);
-    await reconcileHba(agent);
-    dropOldData(agent);
-    await keepNextStartClosed(agent);
-    await reloadIfRequested(agent);
-    rotateServerLog(agent);
-    // Run tasks last: they may stop the server, which the calls above assume is running.
-    await runPendingTask(agent);
-    await agent.waker.sleep(pollIntervalMs(agent));
-    return;
-  }
-  const startedAtMs = agent.options.clock.nowMs();
-  if (IS_JOB.has(step.kind) && startedAtMs < agent.jobs.retryAtMs) {
-    // Sleep at most one poll interval, so that reports continue.
-    const pauseMs = agent.jobs.retryAtMs - startedAtMs;
-    await agent.waker.sleep(Math.min(pauseMs, pollIntervalMs(agent)));
-    return;
-  }
-  await executeWhileReporting(agent, step);
-  const tookMs = agent.options.clock.nowMs() - startedAtMs;
-  agent.options.log("debug", `Did ${step.kind}`, { ms: Math.round(tookMs) });
-  // A job's outcome is known only when it ends.
-  if (!IS_JOB.has(step.kind)) clearFailures(agent);
-  if (REUSES_VIEW.has(step.kind)) setViewReusable(agent, true);
-  else expireView(agent);
-}
-
-/** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
-async function noteConsistent(
-  agent: AgentState,
-  { server }: LocalView,
-): Promise<void> {
-  if (server.kind !== "standby" && server.kind !== "primary") return;
-  recordStart(agent, "ok");
-  if (agent.config.isStartPending) await proveConfiguration(agent);
-  if (agent.durable.saved.rewound > 0) {
-    await updateDurableState(agent, { rewound: 0 });
-  }
-}
-
-/** Starts a guard for a primary that an earlier agent left running. A standby needs none. */
-async function guardRunningPrimary(agent: AgentState): Promise<void> {
-  const server = agent.observed.view?.server;
-  if (server?.kind === "primary") await holdGuard(agent);
-  else if (server?.kind === "standby" && server.streaming) {
-    await releaseGuard(agent);
-  }
-}
-
-/**
- * Returns the last observation if it can be reused: right after a step that keeps it valid, while it is very recent,
- * or for a pledge, which needs none.
- *
- * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median. The
- * winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
- */
-function recentView(agent: AgentState): LocalView | null {
-  const isYoung = agent.options.clock.nowMs() - agent.observed.atMs < YOUNG_MS;
-  const view = refreshView(agent);
-  if (!view || agent.jobs.running !== null) return null;
-  const isPledge = isPledging(plan(agent.options.ports.state(), view));
-  return agent.observed.isReusable || isYoung || isPledge ? view : null;
-}
-
-async function executeWhileReporting(
-  agent: AgentState,
-  step: AgentStep,
-): Promise<void> {
-  const { clock } = agent.options;
-  const ended = new AbortController();
-  const reporting = (async () => {
-    while (!ended.signal.aborted) {
-      await pause(clock, STEP_REPORT_MS, ended.signal);
-      if (ended.signal.aborted) return;
-      await observeNode(agent).catch(() => {});
-      keepCheckpointed(agent);
+    const before = ctx.server?.kind;
+    const view = this.#recentView() ?? await this.#observe();
+    ctx.isViewReusable = false;
+    const isKeptStopped = ctx.state.members.get(view.id)?.stopped;
+    if (
+      view.server.kind === "leftovers" && before !== "leftovers" &&
+      !isKeptStopped
+    ) await this.#observer.endOrphans();
+    await server.noteStarted(view.server);
+    await this.#files.undoDrift();
+    await this.#slots.reconcileLogical(view);
+    await server.restartWithPrimaryLimits();
+    await server.leaveDeadTimeline();
+    this.#primary.keepCheckpointed();
+    jobs.endStale();
+    const step = plan(ctx.state, view);
+    if (isWaiting(step)) {
+      if (!ctx.job && !jobs.isFoundingFailed) ctx.failures.stepSucceeded();
+      this.#observer.standby.hurry(view);
+      if (step.kind === "keep") ctx.failures.alarm(step.why);
+      await server.reconcileGuard();
+      await this.#slots.retainWal();
+      await this.#files.reconcileLogin();
+      await this.#parameters.reconcile();
+      await this.#rules.reconcile();
+      jobs.dropOldData();
+      await server.maintain();
+      // Run tasks last: they may stop the server, which the calls above assume is running.
+      await this.#duties.runTask();
+      return await ctx.waker.sleep(this.#pollIntervalMs());
     }
-  })();
-  try {
-    await executeStep(agent, step);
-  } finally {
-    ended.abort();
-    await reporting;
-  }
-}
-
-function isFoundingFailed(
-  { options, jobs, failures }: AgentState,
-): boolean {
-  const { clock, ports } = options;
-  return failures.count > 0 && ports.state().phase.kind === "founding" &&
-    clock.nowMs() < jobs.retryAtMs + FOUNDING_FAILED_MS;
-}
-
-async function noteFailure(agent: AgentState, failure: string): Promise<void> {
-  if (agent.stopping.signal.aborted) return;
-  expireView(agent);
-  recordFailure(agent, failure);
-  await agent.waker.sleep(backoffMs(agent.failures.count, RETRY));
-}
-
-/** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
-async function beatUntilStopped(agent: AgentState): Promise<void> {
-  const { options, stopping: { signal } } = agent;
-  let isPinging = false;
-  while (!signal.aborted) {
-    const intervalMs = heartbeatIntervalMs(options);
-    await pause(options.clock, intervalMs, signal);
-    if (signal.aborted) return;
-    const overdueMs = OVERDUE * options.electionTimeoutMs;
-    noteLateness(agent, intervalMs);
-    repeatOverdueReport(agent, overdueMs);
-    if (agent.guard.expectsHeartbeats) agent.guard.process?.beat();
-    if (isPinging) continue;
-    isPinging = true;
-    agent.tasks.own(
-      pingUnattendedUpstream(agent, overdueMs).finally(() => isPinging = false),
-    );
-  }
-}
-
-/**
- * An idle primary without its agent sends nothing for seconds. If its postmaster answers, that counts as a message on
- * the stream, so that a dead agent is not taken for a dead primary (R7).
- */
-async function pingUnattendedUpstream(
-  agent: AgentState,
-  overdueMs: number,
-): Promise<void> {
-  const { observed: { view }, options, stopping } = agent;
-  const { ports, clock, electionTimeoutMs } = options;
-  const { upstream } = agent.durable.saved;
-  const member = ports.state().members.get(upstream?.id ?? 0);
-  if (view?.server.kind !== "standby" || !view.server.streaming) return;
-  if (!member || ports.silentMsOf(member.id) < overdueMs) return;
-  const sentAtMs = clock.nowMs();
-  const isAnswered = await withDeadline(
-    clock,
-    electionTimeoutMs,
-    stopping.signal,
-    (signal) => ping(member, signal),
-  ).catch(() => false);
-  if (!isAnswered || agent.durable.saved.upstream !== upstream) return;
-  recordSignOfLife(agent, sentAtMs);
-  expireView(agent);
-  agent.waker.wake();
-}
-
-/** The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing. */
-async function ping(address: HostPort, signal: AbortSignal): Promise<boolean> {
-  const connection = await connectTo(address, signal);
-  await connection.closeWrite().catch(() => {});
-  await connection.readable.pipeTo(new WritableStream(), { signal });
-  return true;
-}
-
-/**
- * If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first.
- */
-async function announceShutdown(
-  agent: AgentState,
-  onStop: "keep" | "stop",
-): Promise<void> {
-  if (agent.observed.view?.server.kind !== "primary") return;
-  const leaving = onStop === "keep"
-    ? reportAgentStopped(agent, true)
-    : handOver(agent);
-  const bounded = leaving.catch((error) => {
-    agent.options.log(
-      "info",
-      `Could not announce the shutdown: ${messageOf(error)}`,
-    );
-  });
-  await withTimeout(bounded, {
-    clock: agent.options.clock,
-    timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS),
-  });
-}
-
-/** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
-function hasSuccessor({ options: { ports } }: AgentState): boolean {
-  const state = ports.state();
-  const staying = [...state.members.values()].filter(({ id }) => {
-    const report = ports.reportOf(id);
-    return report?.role === "standby" && !report.isStopping;
-  });
-  const mayDegrade = state.mode === "quorum" && state.members.size === 2;
-  return staying.some(isEligible) &&
-    (mayDegrade || staying.length > requiredStandbyCount(state));
-}
-
-async function handOver(agent: AgentState): Promise<void> {
-  const { ports, id, clock } = agent.options;
-  if (!hasSuccessor(agent)) return;
-  await pause(clock, OTHERS_STOP_MS);
-  const { phase } = ports.state();
-  if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
-  if (!hasSuccessor(agent)) return;
-  const { epoch } = phase;
-  const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
-    pollUntil(() => holds() || null, {
-      clock,
-      timeoutMs,
-      everyMs: LEAVE_POLL_MS,
+    const startedAtMs = ctx.nowMs;
+    if (IS_JOB.has(step.kind) && startedAtMs < jobs.retryAtMs) {
+      // Sleep at most one poll interval, so that reports continue.
+      return await ctx.waker.sleep(
+        Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()),
+      );
+    }
+    await this.#executeWhileReporting(step);
+    ctx.log("debug", `Did ${step.kind}`, {
+      ms: Math.round(ctx.nowMs - startedAtMs),
     });
-  const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
-  await ports.propose({ type: "handover", epoch, target: null });
-  await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(agent));
-  if (!isOver() && !hasSuccessor(agent)) {
-    const number = ports.state().lastHandover;
-    return void await ports.propose({ type: "drop_handover", epoch, number });
+    // A job's outcome is known only when it ends.
+    if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
+    if (REUSES_VIEW.has(step.kind)) ctx.isViewReusable = true;
+    else ctx.expireView();
   }
-  // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
-  if (!isOver()) {
-    await ports.propose({
-      type: "attempt",
-      epoch: epoch + 1,
-      expected: { kind: "open", epoch },
-      attempt: { kind: "planned", target: null },
-      reason: "switchover",
-      detail: `Node ${id} is being stopped`,
-      lostAtMs: ports.wallMs(),
-      atMs: ports.wallMs(),
-    });
-  }
-  await until(LEAVE_TIMEOUT_MS, () => ports.state().phase.kind === "open");
-}
 
-/**
- * Stops PostgreSQL on a removed node, where clients would read stale data. The data is kept.
- */
-async function stopRemovedServer(agent: AgentState): Promise<void> {
-  const { instance } = agent.options;
-  if (await instance.isOccupied()) {
-    await stopServer(agent, "fast", "This node was removed from the cluster");
-  }
-  await agent.waker.sleep(REMOVED_POLL_MS);
-}
-
-/** Keeps the member and its address registered, and reports that its agent is back (R8). */
-async function keepRegistered(agent: AgentState): Promise<void> {
-  const { options, stopping } = agent;
-  const { clock, log } = options;
-  while (!stopping.signal.aborted) {
+  async #executeWhileReporting(step: AgentStep): Promise<void> {
+    const ended = new AbortController();
+    const reporting = (async () => {
+      while (!ended.signal.aborted) {
+        await pause(this.#ctx.clock, STEP_REPORT_MS, ended.signal);
+        if (ended.signal.aborted) return;
+        await this.#observe().catch(() => {});
+        this.#primary.keepCheckpointed();
+      }
+    })();
     try {
-      if (agent.contact.isConfirmed) await registerOnce(agent);
-    } catch (error) {
-      log("info", `Could not register yet: ${messageOf(error)}`);
+      await this.#execute(step);
+    } finally {
+      ended.abort();
+      await reporting;
     }
-    const delayMs = delayToNextTick(clock.nowMs(), REGISTER_INTERVAL_MS);
-    await pause(clock, delayMs, stopping.signal);
   }
-}
 
-async function registerOnce(agent: AgentState): Promise<void> {
-  const { id, address, version, mode, ports } = agent.options;
-  const known = ports.state().members.get(id);
-  const { host, port } = address;
-  const { verifier } = agent.password.current;
-  const isKnown = known?.host === host && known.port === port &&
-    known.version === version &&
-    known.verifier === verifier;
-  const command = { type: "register", id, host, port, version, mode } as const;
-  if (agent.password.mustRotate) {
-    await rotatePassword(
-      agent,
-      (verifier) => ports.propose({ ...command, verifier }),
+  /** An exception means that the step failed: the agent observes again, then retries or plans another step. */
+  async #execute(step: AgentStep): Promise<void> {
+    const { store, ports, pg, tasks } = this.#ctx;
+    const server = this.#server;
+    const primary = this.#primary;
+    const jobs = this.#jobs;
+    switch (step.kind) {
+      case "idle":
+      case "await_leave":
+      case "await_checkpoint":
+      case "keep":
+        return;
+      case "pledge":
+        if (step.epoch > store.saved.pledge) {
+          await store.update({ pledge: step.epoch });
+        }
+        return;
+      case "own":
+        return await store.enterEpoch(step.epoch);
+      case "propose": {
+        const result = await ports.propose(step.command);
+        if (result.kind !== "refused") return;
+        throw new Error(
+          `The cluster refused "${step.command.type}": ${result.why}`,
+        );
+      }
+      case "initialize":
+      case "adopt":
+      case "clone":
+      case "rewind":
+        return jobs.start(step);
+      case "announce_founding":
+        return await jobs.announceFounding(step.attempt);
+      case "move_aside":
+        return await jobs.moveAside(step.why);
+      case "fetch_wal":
+        return await jobs.fetchWal(step);
+      case "stop":
+        return await server.stop(step.mode, step.why);
+      case "start":
+        return await server.startStandby();
+      case "start_primary":
+        return await server.startPrimary(step.rule);
+      case "cut_upstream":
+        return await server.cutUpstream(step.pledge);
+      case "follow":
+        return await server.follow({ id: step.upstream, epoch: step.epoch });
+      case "recover_from":
+        return await server.recoverFrom({
+          id: step.upstream,
+          epoch: step.epoch,
+        });
+      case "catch_up":
+        return await server.catchUp(
+          { id: step.source, epoch: step.epoch },
+          step.follows,
+        );
+      case "unblock_replay":
+        return await server.unblockReplay();
+      case "close":
+        return await server.close();
+      case "open":
+        return await server.open();
+      case "set_slots":
+        await pg.sessions.setSlots(step.wanted);
+        return this.#observer.recordSlots(step.wanted);
+      case "set_rule":
+        return await primary.applyRule(step.rule);
+      case "set_logins":
+        return await primary.setLogins(step.members);
+      case "promote":
+        return await primary.promoteAndAnnounce(
+          step.timeline,
+          () => this.#observe(),
+        );
+      case "announce_promotion":
+        return await primary.announcePromotion(step.epoch, step.timeline);
+      case "barrier":
+        return await primary.commitBarrier(step.rule, step.seeWaiting);
+      case "announce_opening":
+        return await primary.announceOpening(step.epoch, step.rule);
+      case "retire_rules":
+        return void await ports.propose({
+          type: "retire_rules",
+          epoch: step.epoch,
+          primary: step.rule.primary,
+          rule: step.rule.number,
+        });
+      case "checkpoint":
+        return tasks.own(primary.checkpointFor(step.handover));
+      default:
+        return step satisfies never;
+    }
+  }
+
+  /** The delay until the next observation. */
+  #pollIntervalMs(): number {
+    const { options, ports, state, saved: { upstream }, view, server, nowMs } =
+      this.#ctx;
+    if (this.#observer.standby.isReading) return 0;
+    if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
+      // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
+      const isDone = view && view.server.kind !== "starting" &&
+        isSealed(state, view);
+      return isDone ? LATE_POLL_MS : ALARM_POLL_MS;
+    }
+    if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
+    const isCatchingUp = server?.kind === "standby"
+      ? !server.streaming && !server.replayDone
+      : server?.kind === "starting";
+    if (isCatchingUp) return LATE_POLL_MS;
+    const isAlarmed = server?.kind === "standby" && upstream !== null &&
+      !server.refused && ports.isAgentLost(upstream.id);
+    const alarmMs = this.#since.alarm.unchangedMs(isAlarmed, nowMs);
+    if (!isAlarmed) {
+      const quietMs = state.mode === "off" ? OFF_POLL_MS : AGENT_POLL_MS;
+      return delayToNextTick(
+        nowMs,
+        Math.min(quietMs, options.electionTimeoutMs / 2),
+      );
+    }
+    if (state.members.get(upstream.id)?.away) return AWAY_POLL_MS;
+    // An agent may be gone for long while its PostgreSQL goes on.
+    return alarmMs < ALARM_MS ? ALARM_POLL_MS : LATE_POLL_MS;
+  }
+
+  /** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
+  async #beat(): Promise<void> {
+    const { options, stopping: { signal }, tasks } = this.#ctx;
+    let isPinging = false;
+    while (!signal.aborted) {
+      const intervalMs = heartbeatIntervalMs(options);
+      await this.#ctx.pause(intervalMs);
+      if (signal.aborted) return;
+      const overdueMs = OVERDUE * options.electionTimeoutMs;
+      this.#reports.tick(intervalMs);
+      this.#reports.repeat(overdueMs);
+      this.#server.beatGuard();
+      if (isPinging) continue;
+      isPinging = true;
+      tasks.own(
+        this.#observer.standby.pingUnattended(overdueMs).finally(() =>
+          isPinging = false
+        ),
+      );
+    }
+  }
+
+  async #keepRegistered(): Promise<void> {
+    const ctx = this.#ctx;
+    while (!ctx.stopping.signal.aborted) {
+      if (this.#isConfirmed) {
+        await this.#duties.register().catch((error) =>
+          ctx.log("info", `Could not register yet: ${messageOf(error)}`)
+        );
+      }
+      await ctx.pause(delayToNextTick(ctx.nowMs, REGISTER_INTERVAL_MS));
+    }
+  }
+
+  /** Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order. */
+  #observe(): Promise<LocalView> {
+    const result = this.#observing.then(() => this.#observeOnce());
+    this.#observing = result.catch(() => {});
+    return result;
+  }
+
+  async #observeOnce(): Promise<LocalView> {
+    const ctx = this.#ctx;
+    const { job, saved } = ctx;
+    const server = await this.#observer.observeServer();
+    const data = await this.#observer.observeData(server);
+    // A job ended meanwhile. The observation may miss its result, which would repeat the job.
+    const isOld = job !== null && ctx.job !== job;
+    // Never combine an older observation with newer durable state: more WAL may have arrived before the upstream was
+    // cleared (R12).
+    if (isOld || ctx.saved !== saved) return await this.#observeOnce();
+    const view = this.#viewOf(data, server);
+    ctx.recordObservation(view);
+    if (!this.#isConfirmed) return view;
+    const copy = this.#jobs.progress;
+    const { unlogged } = this.#server;
+    this.#reports.send({
+      ...reportOf(ctx.state, view),
+      ...this.#observer.report(server),
+      ...this.#rules.report(),
+      ...copy && { copy },
+      ...unlogged && view.phaseMs < UNLOGGED_REPORT_MS && { unlogged },
+    });
+    return view;
+  }
+
+  /**
+   * Updates the last view with the agent's own changes, without querying PostgreSQL. Returns it if it can be reused:
+   * right after a step that keeps it valid, while it is very recent, or for a pledge, which needs none.
+   *
+   * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median. The
+   * winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
+   */
+  #recentView(): LocalView | null {
+    const ctx = this.#ctx;
+    const { isViewYoung } = ctx;
+    if (!ctx.view) return null;
+    const { data, server } = ctx.view;
+    // Closing has terminated all other sessions.
+    const isClosed = this.#files.rendered.hba === "closed" &&
+      "sessions" in server;
+    const view = ctx.view = this.#viewOf(
+      data,
+      isClosed ? { ...server, sessions: 0 } : server,
     );
-    agent.waker.wake();
-  } else if (!isKnown) {
-    await ports.propose({ ...command, verifier });
-  } else if (known.away && !agent.stopping.signal.aborted) {
-    await reportAgentStopped(agent, false);
+    if (ctx.job) return null;
+    return ctx.isViewReusable || isViewYoung ||
+        isPledging(plan(ctx.state, view))
+      ? view
+      : null;
+  }
+
+  #viewOf(data: DataView, server: ServerView): LocalView {
+    const ctx = this.#ctx;
+    const { options, ports, state, saved, store, failures, job, nowMs } = ctx;
+    const { rendered, mayHaveBeenEmpty } = this.#files;
+    // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
+    // server, which may not have applied the end of its epoch yet (R28).
+    if (
+      state.mode === "off" || rendered.hba === "closed" ||
+      rendered.hba === "closing"
+    ) this.#askLeader(nowMs);
+    else if (ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
+    const since = this.#since;
+    const { phase } = state;
+    const primary = currentPrimary(state);
+    const phaseName = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;
+    const view: LocalView = {
+      ...this.#observer.view(),
+      ...this.#primary.view(),
+      ...this.#jobs.view(),
+      id: options.id,
+      saved,
+      data,
+      server,
+      rendered,
+      mayHaveBeenEmpty,
+      job,
+      adopts: isAdoptable(ctx, data),
+      barrier: this.#server.barrierRule,
+      isShutOut: !ports.isAdmitted(store.password.verifier),
+      canRewind: options.canRewind,
+      source: primary && "epoch" in phase
+        ? ports.sourceOf(primary.id, phase.epoch)
+        : "unheard",
+      upstreamOldestLsn: ports.oldestLogOf(saved.upstream?.id ?? 0),
+      areCommitsWaiting: areCommitsWaiting(ctx),
+      failedStarts: failures.failedStarts,
+      failures: failures.count,
+      failure: failures.message,
+      config: this.#parameters.view(this.#rules.fault),
+      loginsRefused: this.#rules.whyLoginsFail(),
+      cascade: cascadeOf(ctx),
+      lonelyMs: nowMs - this.#leaderSeenAtMs,
+      unacknowledgedMs: nowMs - this.#observer.probe.acknowledgedAtMs,
+      electionTimeoutMs: options.electionTimeoutMs,
+      phaseMs: since.phase.unchangedMs(phaseName, nowMs),
+      ruleMs: since.rule.unchangedMs(state.lastRule, nowMs),
+      stillMs: since.progress.unchangedMs(
+        `${phaseName} ${server.kind} ${
+          "replayLsn" in server ? server.replayLsn : 0
+        }`,
+        nowMs,
+      ),
+      lostMs: 0,
+    };
+    const isLost = primaryFailureOf(state, view) !== null;
+    const lostMs = since.lost.unchangedMs(isLost, nowMs);
+    return isLost ? { ...view, lostMs } : view;
+  }
+
+  /** Confirms contact with the quorum, dated at the start of the request. */
+  #askLeader(nowMs: number): void {
+    const { ports, tasks } = this.#ctx;
+    if (this.#isAskingLeader) return;
+    this.#isAskingLeader = true;
+    tasks.own(
+      ports.confirm().then(() => {
+        this.#leaderSeenAtMs = nowMs;
+      }, () => {}).finally(() => this.#isAskingLeader = false),
+    );
   }
 }
 
-/** Reports to the cluster whether PostgreSQL runs without its agent on purpose. */
-async function reportAgentStopped(
-  agent: AgentState,
-  away: boolean,
-): Promise<void> {
-  const { id, ports } = agent.options;
-  await ports.propose({ type: "away", id, away });
+/** Whether commits wait, and this member could confirm them. */
+function areCommitsWaiting(
+  { options: { id }, ports, state }: Context,
+): boolean {
+  const rule = newestRule(state);
+  const own = state.members.get(id);
+  if (!rule || !own || !countsForQuorum({ ...own, counted: true })) {
+    return false;
+  }
+  return rule.standbys.filter((copy) =>
+    copy.id !== id && ports.isStreaming(copy.id, rule.epoch)
+  ).length < rule.required;
+}
+
+function cascadeOf(
+  { options: { id }, ports, state }: Context,
+): MemberId | null {
+  const source = state.members.get(id)?.tags.cascadeFrom ?? null;
+  if (
+    source === null || currentPrimary(state)?.id === source ||
+    state.phase.kind !== "open"
+  ) return null;
+  return ports.isStreaming(source, state.phase.epoch) ? source : null;
+}
+
+/** Whether adoption of the existing database is configured or has begun. */
+function isAdoptable({ options, saved }: Context, data: DataView): boolean {
+  if (data.kind !== "present" || saved.founding > 0) return false;
+  return saved.adopted === data.systemId ||
+    (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }

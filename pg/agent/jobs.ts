@@ -1,199 +1,416 @@
-import { randomIdentity } from "../../base/mod.ts";
-import { type Epoch, type MemberId, slotName } from "../cluster/mod.ts";
-import type { AgentStep, DivergedWal } from "../policy/mod.ts";
-import type { AgentState } from "./agent_state.ts";
 import {
-  prepareToKeepOldData,
-  recordCopyProgress,
-  recordFailedRewind,
-  setMustClone,
-  startJob,
-} from "./job_runner.ts";
-import { forgetServer } from "./stop_server.ts";
-import { loginOf, updateDurableState } from "./stores.ts";
-import { restoreSegment } from "./wal_supply.ts";
+  backoffMs,
+  formatLsn,
+  type HostPort,
+  type Lsn,
+  messageOf,
+  randomIdentity,
+  withTimeout,
+} from "../../base/mod.ts";
+import {
+  type ClusterState,
+  type Epoch,
+  type MemberId,
+  newestEpoch,
+  slotName,
+} from "../cluster/mod.ts";
+import type { WalFile } from "../instance/mod.ts";
+import {
+  type AgentStep,
+  type CopyProgress,
+  type DivergedWal,
+  type DurableState,
+  isJobStale,
+  type Job,
+  type LocalView,
+} from "../policy/mod.ts";
+import type { Context } from "./context.ts";
+import type { ServerControl } from "./server.ts";
 
+/** The delay before a failed job is retried. */
+const RETRY = { firstMs: 100, maxMs: 5000 };
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
+/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
+const FOUNDING_FAILED_MS = 30_000;
+const FETCH_TIMEOUT_MS = 60_000;
 
-/** Creates the database in the background. */
-export function beginInitialize(agent: AgentState, attempt: number): void {
-  startJob(agent, { kind: "initialize", epoch: 0 }, async () => {
-    const { instance, random, log, adopt } = agent.options;
-    if (adopt) {
+/** After so many tries that brought a copy no further, it is cloned. */
+const MAX_FETCHES_IN_VAIN = 10;
+
+/** A step of one kind. */
+type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
+
+/** The durable state of a node without a copy (R3). */
+const NO_COPY = { incarnation: null, epoch: 0, upstream: null };
+
+/** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
+export class Jobs {
+  /** Whether an operator has requested a new clone. */
+  mustClone = false;
+  /** The progress of the running clone. */
+  progress: CopyProgress | null = null;
+  /** When a failed job may start again. */
+  retryAtMs = -Infinity;
+  readonly #ctx: Context;
+  readonly #server: ServerControl;
+  #abort = new AbortController();
+  /** When the job started or last made progress. */
+  #progressAtMs = 0;
+  /** The epoch in which a rewind failed, so that a clone follows; 0 for none. */
+  #rewindFailed = 0;
+  /** Whether data that a clone replaced may still exist. */
+  #mayHaveOldData = true;
+  #oldDataDropped = Promise.resolve();
+  /** Where the last fetch from the archive began, and how many began there. */
+  #fetched = { lsn: 0, tries: 0 };
+  /** The copy and epoch for which the archive was of no use. */
+  #archiveLackedBy = "";
+
+  constructor(ctx: Context, server: ServerControl) {
+    this.#ctx = ctx;
+    this.#server = server;
+  }
+
+  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal"> {
+    const { ports, saved } = this.#ctx;
+    return {
+      mustClone: this.mustClone,
+      rewindFailed: this.#rewindFailed,
+      mayFetchWal: ports.hasArchive() &&
+        this.#archiveLackedBy !== copyInEpoch(saved),
+    };
+  }
+
+  get isFoundingFailed(): boolean {
+    const { failures, state, nowMs } = this.#ctx;
+    return failures.count > 0 && state.phase.kind === "founding" &&
+      nowMs < this.retryAtMs + FOUNDING_FAILED_MS;
+  }
+
+  /** Runs a job in the background. After a failure the next job is delayed. */
+  start(step: Step<Job["kind"]>): void {
+    const ctx = this.#ctx;
+    ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
+    this.#abort = new AbortController();
+    this.#progressAtMs = ctx.nowMs;
+    const signal = AbortSignal.any([ctx.stopping.signal, this.#abort.signal]);
+    ctx.tasks.own(
+      this.#run(step, signal).then(
+        () => ctx.failures.jobSucceeded(),
+        (error) => {
+          const message = messageOf(error);
+          ctx.failures.record(message, `The ${step.kind} failed: ${message}`);
+          this.retryAtMs = ctx.nowMs + backoffMs(ctx.failures.count, RETRY);
+        },
+      ).finally(() => {
+        ctx.job = this.progress = null;
+        ctx.expireView();
+        ctx.waker.wake();
+      }),
+    );
+  }
+
+  #run(step: Step<Job["kind"]>, signal: AbortSignal): Promise<void> {
+    switch (step.kind) {
+      case "initialize":
+        return this.#initialize(step.attempt);
+      case "adopt":
+        return this.#adopt(step.attempt);
+      case "clone":
+        return this.#clone(step, signal);
+      case "rewind":
+        return this.#rewind(step, signal);
+    }
+  }
+
+  /** Aborts a stalled clone or rewind of an earlier epoch (R29). */
+  endStale(): void {
+    const { job, state, nowMs, log } = this.#ctx;
+    if (
+      !job || this.#abort.signal.aborted ||
+      !isJobStale(state, job, nowMs - this.#progressAtMs)
+    ) return;
+    log(
+      "warning",
+      `Ending a ${job.kind} that has stalled: a newer epoch has begun`,
+    );
+    this.#abort.abort();
+  }
+
+  /** Gives new data its identity: first in the data directory, then in the durable state (R3). */
+  async #nameCopy(patch: Partial<DurableState>): Promise<void> {
+    const { pg, store, options } = this.#ctx;
+    const incarnation = randomIdentity(options.random);
+    await pg.data.writeMark(String(incarnation));
+    await store.update({ incarnation, upstream: null, ...patch });
+  }
+
+  async #initialize(founding: number): Promise<void> {
+    const { pg, log, store, options } = this.#ctx;
+    if (options.adopt) {
       throw new Error(
         "This node has no database to adopt: give adopt in [cluster] the same value on all nodes",
       );
     }
     log("info", "Making a new database with initdb");
-    const firstContent = await agent.options.firstContent();
+    const firstContent = await options.firstContent();
     // After a crash, this marks the directory as this node's unfinished work.
-    await updateDurableState(agent, { incarnation: null, founding: attempt });
-    await instance.initialize({ firstContent });
-    const incarnation = randomIdentity(random);
-    await instance.writeMark(String(incarnation));
-    await updateDurableState(agent, {
-      incarnation,
-      // The data starts epoch 1, if that is granted.
-      epoch: 1,
-      upstream: null,
-      founding: attempt,
-    });
-  });
-}
+    await store.update({ incarnation: null, founding });
+    await pg.founding.initialize({ firstContent });
+    // The data starts epoch 1, if that is granted.
+    await this.#nameCopy({ epoch: 1, founding });
+  }
 
-/** Adopts the existing database in place. */
-export function beginAdopt(agent: AgentState, attempt: number): void {
-  startJob(agent, { kind: "adopt", epoch: 0 }, async () => {
-    const { instance, random, log } = agent.options;
-    const data = await instance.inspect();
+  /** Adopts the existing database in place. */
+  async #adopt(attempt: number): Promise<void> {
+    const { pg, log, store } = this.#ctx;
+    const data = await pg.data.inspect();
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
     log("info", `Adopting the database ${data.systemId}`, { attempt });
-    const resumes = agent.durable.saved.adopted === data.systemId;
+    const resumes = store.saved.adopted === data.systemId;
     // Record the adoption first, so that it resumes after a crash.
-    await updateDurableState(agent, {
-      incarnation: null,
-      adopted: data.systemId,
-    });
-    await instance.adopt({ resumes });
-    const incarnation = randomIdentity(random);
-    await instance.writeMark(String(incarnation));
-    await updateDurableState(agent, { incarnation, epoch: 1, upstream: null });
-  });
-}
+    await store.update({ incarnation: null, adopted: data.systemId });
+    await pg.founding.adopt({ resumes });
+    await this.#nameCopy({ epoch: 1 });
+  }
 
-/** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
-export function beginClone(
-  agent: AgentState,
-  { epoch, source, lost }: Extract<AgentStep, { kind: "clone" }>,
-): void {
-  startJob(agent, { kind: "clone", epoch }, async (signal) => {
-    const { instance, ports, random, log } = agent.options;
-    const state = ports.state();
-    const from = copySource(agent, epoch) ?? source;
-    const address = addressOf(agent, from);
+  /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
+  async announceFounding(attempt: number): Promise<void> {
+    const {
+      pg,
+      ports,
+      log,
+      store,
+      saved: { incarnation },
+      options: { id, parameters, cluster, hba },
+    } = this.#ctx;
+    const data = await pg.data.inspect();
+    if (data.kind !== "present" || incarnation === null) {
+      throw new Error("The new database is missing from the data directory");
+    }
+    const { systemId } = data;
+    const result = await ports.propose({
+      type: "found",
+      founder: id,
+      attempt,
+      systemId,
+      incarnation,
+      parameters: Object.fromEntries(
+        [...parameters].map(([name, value]) => [name.toLowerCase(), value]),
+      ),
+      cluster,
+      hba,
+      timeline: await pg.wal.newestTimeline() + 1,
+      isAdopted: store.saved.adopted === systemId,
+      atMs: ports.wallMs(),
+    });
+    if (result.kind === "done") log("info", `Founded the database ${systemId}`);
+  }
+
+  /** Keeps a directory that is not the cluster's under another name (R34). */
+  async moveAside(why: string): Promise<void> {
+    const { pg, log, ports, store } = this.#ctx;
+    const path = await pg.data.moveAside(`aside-${ports.wallMs()}`);
+    log("warning", `${why}; the data directory is kept as ${path}`);
+    await store.update({ ...NO_COPY, rewound: 0, founding: 0 });
+  }
+
+  /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
+  async #clone(
+    { epoch, source, lost }: Step<"clone">,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { pg, ports, state, store, log, failures, options } = this.#ctx;
+    // A `clonefrom` standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
+    const standby = failures.count > 0
+      ? null
+      : state.members.values().find(({ id, tags }) =>
+        id !== options.id && tags.clonefrom && ports.isStreaming(id, epoch)
+      );
+    const from = standby?.id ?? source;
+    const address = addressOf(state, from);
     log("info", `Cloning from node ${from}`);
-    await prepareToKeepOldData(agent);
-    if (await instance.isOccupied()) await instance.stop("fast");
-    forgetServer(agent);
-    if (lost) await reportDiscardedWal(agent, epoch, lost);
+    // A pending removal could otherwise delete the data that this clone sets aside.
+    await this.#oldDataDropped;
+    this.#mayHaveOldData = true;
+    if (pg.processes.isOccupied()) await pg.stop("fast");
+    this.#server.forget();
+    if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
-    await updateDurableState(agent, { upstream: null });
-    await instance.clone({
+    await store.update({ upstream: null });
+    await pg.rejoin.clone({
       source: address,
-      ...loginOf(agent),
+      ...this.#ctx.login,
       systemId: state.systemId,
-      slotName: slotName(agent.options.id),
+      slotName: slotName(options.id),
       keepOld: true,
       // The directory is about to be replaced and must lose its incarnation (R3).
-      beforeReplacing: () =>
-        updateDurableState(agent, {
-          incarnation: null,
-          epoch: 0,
-          upstream: null,
-        }),
+      beforeReplacing: () => store.update(NO_COPY),
       signal,
-      onProgress: (doneBytes, totalBytes) =>
-        recordCopyProgress(agent, { doneBytes, totalBytes }),
+      onProgress: (doneBytes, totalBytes) => {
+        if (doneBytes !== this.progress?.doneBytes) {
+          this.#progressAtMs = this.#ctx.nowMs;
+        }
+        this.progress = { doneBytes, totalBytes };
+      },
       copyFromArchive: (staging) =>
         ports.copyFromArchive(epoch, staging, signal),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
-    const incarnation = randomIdentity(random);
-    await instance.writeMark(String(incarnation));
-    await updateDurableState(agent, {
-      incarnation,
-      epoch,
-      upstream: null,
-      rewound: 0,
-      founding: 0,
-    });
-    setMustClone(agent, false);
+    await this.#nameCopy({ epoch, rewound: 0, founding: 0 });
+    this.mustClone = false;
     log("info", `Cloned from node ${from}`);
-  });
-}
+  }
 
-/**
- * A `clonefrom` standby that streams in this epoch and so shares the primary's history. Null if there is none or
- * after a failure: the primary is then the source.
- */
-function copySource(
-  { options: { ports, id: ownId }, failures }: AgentState,
-  epoch: Epoch,
-): MemberId | null {
-  if (failures.count > 0) return null;
-  const fit = [...ports.state().members.values()].find(({ id, tags }) =>
-    id !== ownId && tags.clonefrom && ports.isStreaming(id, epoch)
-  );
-  return fit?.id ?? null;
-}
+  /** Removes the replaced data in the background once the clone streams (R29). */
+  dropOldData(): void {
+    const { server, pg, warn, tasks } = this.#ctx;
+    if (
+      !this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming
+    ) return;
+    this.#mayHaveOldData = false;
+    this.#oldDataDropped = pg.data.dropOld().catch(warn);
+    tasks.own(this.#oldDataDropped);
+  }
 
-/** Rewinds diverged WAL in the background. The incarnation stays (R29). */
-export function beginRewind(
-  agent: AgentState,
-  step: Extract<AgentStep, { kind: "rewind" }>,
-): void {
-  const { epoch, source, lost } = step;
-  startJob(agent, { kind: "rewind", epoch }, async (signal) => {
-    const { instance, log } = agent.options;
-    const address = addressOf(agent, source);
+  /** Rewinds diverged WAL. The incarnation stays (R29). */
+  async #rewind(
+    { epoch, source, lost }: Step<"rewind">,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { pg, log, state, store } = this.#ctx;
+    const address = addressOf(state, source);
     log("info", `Rewinding to node ${source}`);
-    await instance.stop("fast");
-    forgetServer(agent);
-    await reportDiscardedWal(agent, epoch, lost);
-    const result = await instance.rewind({
-      ...loginOf(agent),
+    await pg.stop("fast");
+    this.#server.forget();
+    await this.#reportDiscardedWal(epoch, lost);
+    const result = await pg.rejoin.rewind({
+      ...this.#ctx.login,
       source: address,
       timeoutMs: REWIND_TIMEOUT_MS,
-      restoreWal: (lsn) => restoreSegment(agent, epoch, lsn),
+      restoreWal: (lsn) => this.#restoreSegment(epoch, lsn),
       signal,
     });
     if (result.kind === "failed") {
-      recordFailedRewind(agent, epoch);
-      log("warning", `The rewind failed, a clone follows: ${result.why}`);
-      return;
+      this.#rewindFailed = epoch;
+      return log(
+        "warning",
+        `The rewind failed, a clone follows: ${result.why}`,
+      );
     }
-    await instance.writeMark(String(agent.durable.saved.incarnation));
+    await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
-    await updateDurableState(agent, { epoch, upstream: null, rewound: epoch });
+    await store.update({ epoch, upstream: null, rewound: epoch });
     log("info", `Rewound to node ${source}`);
-  });
-}
+  }
 
-function addressOf(
-  { options: { ports } }: AgentState,
-  id: MemberId,
-): { host: string; port: number } {
-  const member = ports.state().members.get(id);
-  if (!member) throw new Error(`Node ${id} is no data member`);
-  return { host: member.host, port: member.port };
-}
-
-/** Reports the discarded WAL for the history (R29). */
-async function reportDiscardedWal(
-  agent: AgentState,
-  epoch: Epoch,
-  { sinceLsn, mayBeAcknowledged }: DivergedWal,
-): Promise<void> {
-  const { instance, ports, id, log } = agent.options;
-  const count = await instance.countDiscardedWal(sinceLsn) ??
-    { bytes: null, commits: null };
-  if (mayBeAcknowledged && count.commits !== 0) {
-    log(
-      "warning",
-      "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
-      { ...count },
-    );
-  } else {
-    log("info", "Discarding WAL whose commits were never acknowledged", {
+  /** Reports the discarded WAL for the history (R29). */
+  async #reportDiscardedWal(
+    epoch: Epoch,
+    { sinceLsn, mayBeAcknowledged }: DivergedWal,
+  ): Promise<void> {
+    const { pg, ports, log, options: { id } } = this.#ctx;
+    const count = {
+      bytes: null,
+      commits: null,
+      ...await pg.wal.countDiscardedWal(sinceLsn),
+    };
+    if (mayBeAcknowledged && count.commits !== 0) {
+      log(
+        "warning",
+        "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
+        count,
+      );
+    } else {log(
+        "info",
+        "Discarding WAL whose commits were never acknowledged",
+        count,
+      );}
+    await ports.propose({
+      type: "gave_up",
+      id,
+      epoch,
       ...count,
+      mayBeAcknowledged,
     });
   }
-  await ports.propose({
-    type: "gave_up",
-    id,
-    epoch,
-    ...count,
-    mayBeAcknowledged,
-  });
+
+  /**
+   * Copies the next segments from the archive (R41). It is a step of the agent's loop, so no WAL arrives after a seal
+   * (R12). The upstream has removed these segments, so no walreceiver writes to them.
+   */
+  async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
+    const { pg, log, store } = this.#ctx;
+    const { lsn, tries } = this.#fetched;
+    if (tries === 0) {
+      log(
+        "info",
+        "The upstream has removed WAL that this standby needs: taking it from the archive",
+      );
+    }
+    this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
+    const files = this.#fetched.tries > MAX_FETCHES_IN_VAIN
+      ? []
+      : await this.#readArchive(epoch, fromLsn, toLsn);
+    for (const file of files) await pg.wal.putWalFile(file);
+    if (files.length > 0) return;
+    this.#archiveLackedBy = copyInEpoch(store.saved);
+    this.#fetched = { lsn: 0, tries: 0 };
+    log(
+      "warning",
+      `The archive does not give the WAL at ${
+        formatLsn(fromLsn)
+      } either, so a clone follows`,
+    );
+  }
+
+  /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
+  async #restoreSegment(epoch: Epoch, lsn: Lsn): Promise<boolean> {
+    const { pg, ports, warn } = this.#ctx;
+    if (!ports.hasArchive()) return false;
+    try {
+      const [file] = await this.#readArchive(epoch, lsn, lsn + 1);
+      if (file) await pg.wal.putWalFile(file);
+      return file !== undefined;
+    } catch (error) {
+      warn(error);
+      return false;
+    }
+  }
+
+  /** An attempt ends the wait, because sealing must not wait for the archive. */
+  async #readArchive(
+    epoch: Epoch,
+    fromLsn: Lsn,
+    toLsn: Lsn,
+  ): Promise<WalFile[]> {
+    const { ports, clock, stopping } = this.#ctx;
+    const over = new AbortController();
+    const forget = ports.onChange(() => {
+      if (newestEpoch(ports.state()) !== epoch) over.abort();
+    });
+    const read = await withTimeout(
+      ports.readArchivedWal(epoch, fromLsn, toLsn),
+      {
+        clock,
+        timeoutMs: FETCH_TIMEOUT_MS,
+        signal: AbortSignal.any([over.signal, stopping.signal]),
+      },
+    ).finally(forget);
+    if (read) return read.value;
+    throw new Error(
+      `The archive did not give the WAL at ${formatLsn(fromLsn)} in time`,
+    );
+  }
+}
+
+function copyInEpoch({ incarnation, epoch }: DurableState): string {
+  return `${incarnation} ${epoch}`;
+}
+
+function addressOf({ members }: ClusterState, id: MemberId): HostPort {
+  const member = members.get(id);
+  if (!member) throw new Error(`Node ${id} is no data member`);
+  return { host: member.host, port: member.port };
 }

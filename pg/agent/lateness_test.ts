@@ -1,16 +1,14 @@
 import { assertEquals } from "@std/assert";
-import { type Lateness, latenessAt, PUNCTUAL } from "./timing.ts";
+import { Lateness } from "./context.ts";
 
 /** The worst lateness after reports at these times. */
 function worstAfter(...atMs: readonly number[]): number {
-  return atMs.reduce<Lateness>(
-    (before, nowMs) =>
-      latenessAt(before, { nowMs, dueAfterMs: 500, stopMs: 1000 }),
-    PUNCTUAL,
-  ).worstMs;
+  const lateness = new Lateness();
+  for (const nowMs of atMs) lateness.tick(nowMs, 500, 1000);
+  return lateness.worstMs;
 }
 
-Deno.test("latenessAt() knows the worst of the last ten seconds, and no stop", () => {
+Deno.test("Lateness knows the worst of the last ten seconds, and no stop", () => {
   assertEquals(worstAfter(0), 0);
   assertEquals(worstAfter(0, 500, 900), 0);
   assertEquals(worstAfter(0, 800, 1300), 300);

@@ -4,6 +4,5 @@
  * @module
  */
 export * from "./agent.ts";
-export * from "./execute_step.ts";
 export * from "./ports.ts";
 export * from "./stores.ts";

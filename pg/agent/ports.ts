@@ -1,10 +1,15 @@
-import type {
-  Clock,
-  HostPort,
-  Lsn,
-  Random,
-  Tasks,
-  Waker,
+/** All that an agent knows of the world: its node, its PostgreSQL and its machine. */
+import { join } from "node:path";
+import {
+  type Clock,
+  connectTo,
+  type HostPort,
+  type Lsn,
+  type PortState,
+  probePort,
+  type Random,
+  readTextFileIfExists,
+  writePrivateFile,
 } from "../../base/mod.ts";
 import type {
   ClusterCommand,
@@ -18,8 +23,18 @@ import type {
 } from "../cluster/mod.ts";
 import type {
   BootstrapContent,
+  ConfigFiles,
+  DataDir,
+  Founding,
   Instance,
   InstanceLog,
+  MemberLogins,
+  Processes,
+  Rejoin,
+  ServerLog,
+  Sessions,
+  Status,
+  Wal,
   WalFile,
 } from "../instance/mod.ts";
 import type { AgentReport, SourceView } from "../policy/mod.ts";
@@ -87,10 +102,103 @@ export interface AgentPorts {
   takeReloadRequest(): boolean;
 }
 
+/** The public members of a class, which a model can implement. */
+type Public<T> = Pick<T, keyof T>;
+
+/** What an agent needs of its PostgreSQL. {@linkcode Instance} is the real one. */
+export interface Postgres extends
+  Omit<
+    Instance,
+    | "data"
+    | "wal"
+    | "processes"
+    | "files"
+    | "status"
+    | "sessions"
+    | "logins"
+    | "founding"
+    | "rejoin"
+    | "serverLog"
+    | "open"
+    | "backup"
+  > {
+  readonly data: Pick<
+    DataDir,
+    | "inspect"
+    | "readMark"
+    | "writeMark"
+    | "diskFreeBytes"
+    | "listFilledUnlogged"
+    | "dropOld"
+    | "moveAside"
+  >;
+  readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch">;
+  readonly processes: Pick<
+    Processes,
+    | "postmaster"
+    | "isOccupied"
+    | "endOrphans"
+    | "signal"
+    | "waitForExit"
+    | "startGuard"
+  >;
+  readonly files: Pick<
+    ConfigFiles,
+    | "render"
+    | "configure"
+    | "settingsToLower"
+    | "wantRules"
+    | "validateWantedRules"
+    | "acceptedRules"
+  >;
+  readonly status: Public<Status>;
+  readonly sessions: Public<Sessions>;
+  readonly logins: Public<MemberLogins>;
+  readonly founding: Pick<Founding, "initialize" | "adopt">;
+  readonly rejoin: Public<Rejoin>;
+  readonly serverLog: Pick<ServerLog, "rotate">;
+}
+
+/** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
+export interface Machine {
+  makeDirectory(): Promise<void>;
+  /** Returns null if the file is missing. */
+  load<T>(name: string): Promise<T | null>;
+  /** Replaces a file atomically, with fsync. */
+  save(name: string, value: unknown): Promise<void>;
+  saveUnsynced(name: string, value: unknown): Promise<void>;
+  probePort(address: HostPort, signal: AbortSignal): Promise<PortState>;
+  /** Resolves once the postmaster at an address has shown that it is alive. */
+  ping(address: HostPort, signal: AbortSignal): Promise<void>;
+}
+
+/** This machine, with the agent's files in `directory`. */
+export function localMachine(directory: string): Machine {
+  return {
+    makeDirectory: () =>
+      Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
+    load: async (name) =>
+      JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
+    save: (name, value) =>
+      writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
+    saveUnsynced: (name, value) =>
+      Deno.writeTextFile(join(directory, name), JSON.stringify(value), {
+        mode: 0o600,
+      }),
+    probePort,
+    // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
+    async ping(address, signal): Promise<void> {
+      const connection = await connectTo(address, signal);
+      await connection.closeWrite().catch(() => {});
+      await connection.readable.pipeTo(new WritableStream(), { signal });
+    },
+  };
+}
+
 /** Settings of an agent. */
 export interface AgentOptions {
   readonly id: MemberId;
-  readonly instance: Instance;
+  readonly instance: Postgres;
   readonly ports: AgentPorts;
   /** Where other nodes reach this PostgreSQL. */
   readonly address: HostPort;
@@ -122,25 +230,4 @@ export interface AgentOptions {
 export interface ProbeTotals {
   readonly commits: number;
   readonly tookMs: number;
-}
-
-/** An agent that runs. */
-export interface Agent {
-  /** What the write probe has committed so far. */
-  probeTotals(): ProbeTotals;
-  /** Triggers an observation at once. */
-  wake(): void;
-  /** Sends a report as soon as it can, also if the last observation is recent. */
-  report(): void;
-  /** Ends it in order; `onStop` says whether PostgreSQL keeps running. */
-  stop(onStop: "keep" | "stop"): Promise<void>;
-}
-
-/** What every part of the agent's state can use. These fields never change. */
-export interface AgentContext {
-  readonly options: AgentOptions;
-  readonly stopping: AbortController;
-  readonly waker: Waker;
-  /** Background work that a stop waits for. */
-  readonly tasks: Tasks;
 }

@@ -1,277 +1,540 @@
 import { formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
 import {
+  type ConfigVersion,
   newestConfig,
   NO_SLOT_SETTINGS,
   PLACEHOLDER_LIST,
+  type SlotSettings,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import type { Drift, HbaRuleSet, LoginCheck } from "../instance/mod.ts";
-import type { RenderedState } from "../policy/mod.ts";
-import {
-  isServerAnswering,
-  isServerUp,
-  type WithObserved,
-} from "./latest_view.ts";
-import {
-  loginOf,
-  saveServerFiles,
-  type ServerFiles,
-  type WithPassword,
-} from "./stores.ts";
+import type {
+  Drift,
+  HbaRuleSet,
+  LoginCheck,
+  RulesFault,
+  UpstreamConnection,
+} from "../instance/mod.ts";
+import type { AgentReport, LocalView, RenderedState } from "../policy/mod.ts";
+import { BRIEFLY, type Context } from "./context.ts";
 
+/** The server's configuration: the settings that the agent owns, the users' parameters, and their pg_hba rules. */
+
+const PROVEN_CONFIG_FILE = "proven_parameters.json";
+const SERVER_FILES_FILE = "files.json";
 /** How long an owned setting may differ after the files were written; a reload takes a moment. */
 const DRIFT_MS = 1000;
 /** The interval between two checks that clients can log in. */
 const CHECK_INTERVAL_MS = 5000;
 /** The delay of the first check after an opening, when the clients that waited need the processor. */
 const FIRST_CHECK_MS = 1000;
-const QUERY_TIMEOUT_MS = 1000;
+/** How long a question about the configuration may take. */
+const QUERY_TIMEOUT_MS = 2000;
 
-/** The settings in the server's files, and how far the running server follows them. */
-export interface WithFiles extends WithPassword, WithLoginCheck {
-  readonly files: {
-    written: ServerFiles;
-    writtenAtMs: number;
-    /** The replication password in the files; null if unknown. */
-    password: string | null;
-    /** What the running server is known to have loaded. */
-    rendered: RenderedState;
-    /** Whether `synchronous_standby_names` may have been empty since the start (T8). */
-    mayHaveBeenEmpty: boolean;
-    /** The last logged pg_hba error. */
-    hbaFault: string | null;
-    /** Owned settings that differ from the files (R27). */
-    drift: readonly Drift[];
-    /** The LSN at which the owned settings were last seen correct. */
-    driftFromLsn: Lsn;
-    /** The LSN at which `drift` was observed. */
-    driftToLsn: Lsn;
-  };
+/** The interval between checks while a standby waits for its primary to lower a setting. */
+const STATUS_INTERVAL_MS = 1000;
+/** The delay before the rules are checked again after an attempt that failed. */
+const RETRY_MS = 2000;
+/** The interval between checks of refused rules. The operator may have corrected a file that they name. */
+const RECHECK_MS = 5000;
+
+/** The variable settings in the server's files. */
+interface WrittenSettings {
+  readonly upstream: UpstreamConnection | null;
+  readonly names: string;
+  readonly hba: "closed" | "open";
+  readonly slots: SlotSettings;
 }
 
-/** Creates `agent.files`. */
-export function createFilesPart(
-  found: ServerFiles | null,
-  nowMs: number,
-): WithFiles["files"] {
-  // The previous agent may have exited between a change of password and writing the files.
-  const password = found ? "" : null;
-  // The previous agent may have exited before the reload, or before all sessions had ended.
-  const hba = found?.hba === "closed" ? "closing" : null;
-  return {
-    written: found ??
-      {
-        upstream: null,
-        names: PLACEHOLDER_LIST,
-        hba: "closed",
-        slots: NO_SLOT_SETTINGS,
-      },
-    writtenAtMs: nowMs,
-    password,
-    rendered: { hba, rule: null, upstream: null },
-    mayHaveBeenEmpty: true,
-    hbaFault: null,
-    drift: [],
-    driftFromLsn: 0,
-    driftToLsn: 0,
+/** The settings that the agent owns in the server's files, and how far the running server follows them. */
+export class ServerFiles {
+  written: WrittenSettings = {
+    upstream: null,
+    names: PLACEHOLDER_LIST,
+    hba: "closed",
+    slots: NO_SLOT_SETTINGS,
   };
-}
+  /** What the running server is known to have loaded. */
+  rendered: RenderedState = { hba: null, rule: null, upstream: null };
+  /** Whether `synchronous_standby_names` may have been empty since the start. A commit must then be seen waiting (T8, R20). */
+  mayHaveBeenEmpty = true;
+  readonly loginCheck: LoginChecker;
+  readonly #ctx: Context;
+  #writtenAtMs: number;
+  /** The replication password in the files; null if no agent has written any. */
+  #password: string | null = null;
+  /** The last logged pg_hba error. */
+  #hbaFault: string | null = null;
+  /** Owned settings that differ from the files (R27), where they were last seen correct, and where wrong. */
+  #drift: readonly Drift[] = [];
+  #driftFromLsn = 0;
+  #driftToLsn = 0;
 
-/** Rewrites the server's files. Omitted fields keep their values. */
-export async function updateServerFiles(
-  agent: WithFiles,
-  change: Partial<ServerFiles>,
-): Promise<boolean> {
-  const { instance } = agent.options;
-  const former = agent.files.written;
-  const slots = change.slots ?? former.slots;
-  const files = {
-    upstream: change.upstream === undefined ? former.upstream : change.upstream,
-    names: change.names ?? former.names,
-    hba: change.hba ?? former.hba,
-    // Slots are copied only from an upstream that is known to be an open primary (R35).
-    slots: change.upstream === undefined ? slots : { ...slots, syncs: false },
-  };
-  const login = loginOf(agent);
-  await instance.wantRules(wantedHbaRules(agent));
-  const changed = await instance.render({
-    ...login,
-    upstream: files.upstream,
-    synchronousStandbyNames: files.names,
-    hba: files.hba,
-    slots: files.slots,
-    stallTimeoutMs: stallTimeoutMs(agent.options.ports.state()),
-  });
-  if (files.hba !== former.hba) resetLoginCheck(agent);
-  agent.files.written = files;
-  agent.files.password = login.replicationPassword;
-  agent.files.writtenAtMs = agent.options.clock.nowMs();
-  agent.files.drift = [];
-  await saveServerFiles(agent.options.directory, files);
-  return changed;
-}
-
-/** Updates a running server's files when the member's replication login has changed. */
-export async function reconcileLogin(agent: WithFiles): Promise<void> {
-  const { files: { password }, options: { instance } } = agent;
-  const isKept = password === null ||
-    password === loginOf(agent).replicationPassword;
-  if (!isServerUp(agent) || isKept) return;
-  if (await updateServerFiles(agent, {})) {
-    await instance.reload({ settle: false });
+  constructor(ctx: Context) {
+    this.#ctx = ctx;
+    this.#writtenAtMs = ctx.nowMs;
+    this.loginCheck = new LoginChecker(ctx);
   }
-}
 
-/** Reloads the settings. A pg_hba error is logged once and not thrown. */
-export async function reloadSettings(agent: WithFiles): Promise<void> {
-  const { files, options: { instance, log } } = agent;
-  const fault = await instance.reload({ of: "settings" });
-  if (fault !== null && fault !== files.hbaFault) log("warning", fault);
-  files.hbaFault = fault;
-}
-
-/** Logs and reverts outside changes to owned settings, before a step overwrites them (R27). */
-export async function undoDrift(agent: WithFiles): Promise<void> {
-  const { files, options } = agent;
-  const { drift, driftToLsn: lsn } = files;
-  const nowMs = options.clock.nowMs();
-  if (drift.length === 0) {
-    files.driftFromLsn = lsn;
-    return;
-  }
-  if (nowMs - files.writtenAtMs < DRIFT_MS || !isServerAnswering(agent)) return;
-  for (const { name, expected, actual } of drift) {
-    options.log(
-      "warning",
-      `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`,
-      { from: formatLsn(files.driftFromLsn), to: formatLsn(lsn) },
+  /** Reads what an earlier agent has written, whose server may still run. */
+  async load(): Promise<void> {
+    const found = await this.#ctx.machine.load<WrittenSettings>(
+      SERVER_FILES_FILE,
+    ).catch((error) =>
+      error instanceof SyntaxError ? null : Promise.reject(error)
     );
-    if (name === "synchronous_standby_names") {
-      agent.files.mayHaveBeenEmpty = true;
+    if (!found) return;
+    this.written = found;
+    // That agent may have exited between a change of password and writing the files.
+    this.#password = "";
+    // It may have exited before the reload, or before all sessions had ended.
+    if (found.hba === "closed") this.loaded({ hba: "closing" });
+  }
+
+  get isWritten(): boolean {
+    return this.#password !== null;
+  }
+
+  /** Records what the running server has loaded. */
+  loaded(change: Partial<RenderedState>): void {
+    this.rendered = { ...this.rendered, ...change };
+  }
+
+  /** Rewrites the files, and returns whether any changed. Omitted fields keep their values. */
+  async write(change: Partial<WrittenSettings> = {}): Promise<boolean> {
+    const { pg, login, machine, state } = this.#ctx;
+    const former = this.written;
+    const next = { ...former, ...change };
+    // Slots are copied only from an upstream that is known to be an open primary (R35).
+    if (change.upstream !== undefined) {
+      next.slots = { ...next.slots, syncs: false };
+    }
+    const { names, ...others } = next;
+    pg.files.wantRules(wantedRules(this.#ctx));
+    const changed = await pg.files.render({
+      ...login,
+      ...others,
+      synchronousStandbyNames: names,
+      stallTimeoutMs: stallTimeoutMs(state),
+    });
+    if (next.hba !== former.hba) this.loginCheck.reset();
+    this.written = next;
+    this.#password = login.replicationPassword;
+    this.#writtenAtMs = this.#ctx.nowMs;
+    this.#drift = [];
+    // No fsync is needed: after a machine crash the server starts with newly written files.
+    await machine.saveUnsynced(SERVER_FILES_FILE, next);
+    return changed;
+  }
+
+  /** Rewrites the files and signals a reload, without waiting for it. */
+  async apply(change: Partial<WrittenSettings> = {}): Promise<void> {
+    await this.write(change);
+    await this.#ctx.pg.reload({ settle: false });
+  }
+
+  /** Updates a running server's files when the member's replication login has changed. */
+  async reconcileLogin(): Promise<void> {
+    const { isUp, login, pg } = this.#ctx;
+    if (
+      !isUp || !this.isWritten || this.#password === login.replicationPassword
+    ) return;
+    if (await this.write()) await pg.reload({ settle: false });
+  }
+
+  /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
+  async reloadSettings(): Promise<void> {
+    const fault = await this.#ctx.pg.reload({ of: "settings" });
+    if (fault !== null && fault !== this.#hbaFault) {
+      this.#ctx.log("warning", fault);
+    }
+    this.#hbaFault = fault;
+  }
+
+  /** Records the owned settings that were seen to differ at an LSN. */
+  recordDrift(drift: readonly Drift[], lsn: Lsn): void {
+    this.#drift = drift;
+    this.#driftToLsn = lsn;
+  }
+
+  /** Logs and reverts outside changes to owned settings, before a step overwrites them (R27). */
+  async undoDrift(): Promise<void> {
+    const { nowMs, isAnswering, log } = this.#ctx;
+    if (this.#drift.length === 0) {
+      this.#driftFromLsn = this.#driftToLsn;
+      return;
+    }
+    if (nowMs - this.#writtenAtMs < DRIFT_MS || !isAnswering) return;
+    for (const { name, expected, actual } of this.#drift) {
+      log(
+        "warning",
+        `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`,
+        {
+          from: formatLsn(this.#driftFromLsn),
+          to: formatLsn(this.#driftToLsn),
+        },
+      );
+      if (name === "synchronous_standby_names") this.mayHaveBeenEmpty = true;
+    }
+    await this.write();
+    await this.reloadSettings();
+  }
+}
+
+/** Parameters that a server has started with. */
+type ProvenConfig = Pick<ConfigVersion, "version" | "parameters">;
+
+/** Brings the cluster's parameters to the local PostgreSQL. */
+export class ClusterParameters {
+  /** Why this node does not have the written version; null when it has. */
+  fault: string | null = null;
+  /** Whether PostgreSQL was started and has not responded yet. */
+  isStartPending = false;
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  /** The version last written for the server; 0 for this node's own file. */
+  #version = 0;
+  /** The fallback: the parameters of the last successful start; null if unknown. */
+  #proven: ProvenConfig | null = null;
+  #pendingRestart: readonly string[] = [];
+  /** Settings that the primary must lower first (T30). */
+  #pendingPrimary: readonly string[] = [];
+  /** Whether the pending settings must be queried again. */
+  #isStale = true;
+  #queriedAtMs = -Infinity;
+
+  constructor(ctx: Context, files: ServerFiles) {
+    this.#ctx = ctx;
+    this.#files = files;
+  }
+
+  async load(): Promise<void> {
+    this.#proven = await this.#ctx.machine.load(PROVEN_CONFIG_FILE);
+  }
+
+  view(otherFault: string | null): LocalView["config"] {
+    return {
+      version: this.#version,
+      pendingRestart: this.#pendingRestart,
+      pendingPrimary: this.#pendingPrimary,
+      ...this.#isStale && { isStale: true },
+      fault: this.fault ?? otherFault,
+    };
+  }
+
+  /** Writes the newest version to the server's files, and reloads a running server. */
+  async reconcile(): Promise<void> {
+    const ctx = this.#ctx;
+    const newest = newestConfig(ctx.state);
+    if (!newest || ctx.job || ctx.view?.data.kind !== "present") return;
+    if (ctx.isUp && !ctx.isAnswering) return;
+    if (newest.version !== this.#version) await this.#apply(newest);
+    const isDue = (this.#isStale || this.#pendingPrimary.length > 0) &&
+      ctx.nowMs - this.#queriedAtMs >= STATUS_INTERVAL_MS;
+    if (ctx.isAnswering && isDue) await this.refreshStatus();
+  }
+
+  async #apply(newest: ConfigVersion): Promise<void> {
+    const { options, pg, log } = this.#ctx;
+    // The node's file applies only at bootstrap.
+    const differing = [...options.parameters].filter(([name, value]) =>
+      newest.parameters[name.toLowerCase()] !== value
+    ).map(([name]) => name);
+    if (this.#version === 0 && differing.length > 0) {
+      log(
+        "warning",
+        `[postgresql.parameters] differs from the cluster's configuration, which counts: ${
+          differing.join(", ")
+        }; see pgraft ctl config show`,
+      );
+    }
+    const changed = await this.#write(newest);
+    this.#expireStatus();
+    if (!this.#ctx.isUp) return;
+    // Some owned settings follow from the configuration.
+    const isRendered = this.#files.isWritten && await this.#files.write();
+    if (!changed && !isRendered) return;
+    await pg.reload();
+    log("info", `Configuration ${newest.version} is in force`);
+  }
+
+  async #write({ version, parameters }: ConfigVersion): Promise<boolean> {
+    const changed = await this.#ctx.pg.files.configure(
+      new Map(Object.entries(parameters)),
+    );
+    this.#version = version;
+    this.fault = null;
+    return changed;
+  }
+
+  /** Writes the newest version before a start. */
+  async prepareStart(): Promise<void> {
+    const newest = newestConfig(this.#ctx.state);
+    if (newest && newest.version !== this.#version) await this.#write(newest);
+  }
+
+  /** Queries which settings are pending or were rejected. */
+  async refreshStatus(): Promise<void> {
+    const { pg, log, nowMs } = this.#ctx;
+    const before = this.#pendingRestart.join(", ");
+    this.#queriedAtMs = nowMs;
+    try {
+      const seen = await pg.status.viewConfiguration({
+        timeoutMs: QUERY_TIMEOUT_MS,
+      });
+      this.#pendingRestart = seen.pendingRestart;
+      this.#pendingPrimary = seen.pendingPrimary;
+      this.#isStale = false;
+      this.fault = seen.fault ?? this.fault;
+      const names = seen.pendingRestart.join(", ");
+      if (names !== "" && names !== before) {
+        log("info", `Settings that wait for a restart: ${names}`);
+      }
+    } catch (error) {
+      log("info", `Could not query PostgreSQL's settings: ${messageOf(error)}`);
     }
   }
-  await updateServerFiles(agent, {});
-  await reloadSettings(agent);
+
+  #expireStatus(): void {
+    this.#isStale = true;
+    this.#queriedAtMs = -Infinity;
+  }
+
+  /** Nothing is pending after a start. */
+  resetStatus(): void {
+    this.#pendingRestart = this.#pendingPrimary = [];
+    this.#expireStatus();
+  }
+
+  /** Saves the version that PostgreSQL has started with as the new fallback. */
+  async prove(): Promise<void> {
+    this.isStartPending = false;
+    const config = this.#ctx.state.configs.find(({ version }) =>
+      version === this.#version
+    );
+    this.resetStatus();
+    if (
+      !config || this.fault !== null || this.#proven?.version === config.version
+    ) return;
+    const proven = { version: config.version, parameters: config.parameters };
+    await this.#ctx.machine.save(PROVEN_CONFIG_FILE, proven);
+    this.#proven = proven;
+  }
+
+  /**
+   * After a failed start, reverts to the last working parameters, so that a bad value costs a restart and not the node.
+   * Returns whether there was a fallback.
+   */
+  async revert(why: string): Promise<boolean> {
+    const proven = this.#proven;
+    if (!proven || proven.version === this.#version || this.fault !== null) {
+      return false;
+    }
+    await this.#ctx.pg.files.configure(
+      new Map(Object.entries(proven.parameters)),
+    );
+    this.fault =
+      `PostgreSQL does not start with configuration ${this.#version} and has that of ${proven.version}: ${why}`;
+    this.#ctx.log("warning", this.fault);
+    return true;
+  }
 }
 
-/** Records the owned settings that were seen to differ at an LSN. */
-export function recordDrift(
-  { files }: WithFiles,
-  drift: readonly Drift[],
-  lsn: Lsn,
-): void {
-  files.drift = drift;
-  files.driftToLsn = lsn;
-}
-
-/** Records what the running server has loaded. Omitted fields keep their values. */
-export function recordRendered(
-  { files }: WithFiles,
-  change: Partial<RenderedState>,
-): void {
-  files.rendered = { ...files.rendered, ...change };
-}
-
-/** Sets whether a commit must be seen waiting before the next barrier (R20). */
-export function setMayHaveBeenEmpty(
-  { files }: WithFiles,
-  value: boolean,
-): void {
-  files.mayHaveBeenEmpty = value;
+/** The pg_hba rules of the cluster, or those of this node's file before the cluster is founded. */
+function wantedRules({ state, options }: Context): HbaRuleSet {
+  const config = newestConfig(state);
+  return { version: config?.version ?? 0, rules: config?.hba ?? options.hba };
 }
 
 /** The periodic check that clients can log in. */
-export interface WithLoginCheck extends WithObserved {
-  readonly loginCheck: {
-    result: LoginCheck;
-    /** Why PostgreSQL cannot parse pg_hba.conf; null if it can. */
-    parseError: string | null;
-    /** The password of the role that checks logins; null until this primary has set one. */
-    password: string | null;
-    dueAtMs: number;
-  };
-}
+class LoginChecker {
+  result: LoginCheck = { kind: "ok" };
+  /** Why PostgreSQL cannot parse pg_hba.conf; null if it can. */
+  parseError: string | null = null;
+  dueAtMs = -Infinity;
+  readonly #ctx: Context;
+  /** The password of the role that checks logins; null until this primary has set one. */
+  #password: string | null = null;
 
-/** Creates `agent.loginCheck`. */
-export function createLoginCheckPart(): WithLoginCheck["loginCheck"] {
-  return {
-    result: { kind: "ok" },
-    parseError: null,
-    password: null,
-    dueAtMs: -Infinity,
-  };
-}
+  constructor(ctx: Context) {
+    this.#ctx = ctx;
+  }
 
-/** Returns the pg_hba rules of the cluster, or those of this node's file before the cluster is founded. */
-export function wantedHbaRules({ options }: WithLoginCheck): HbaRuleSet {
-  const config = newestConfig(options.ports.state());
-  return config
-    ? { version: config.version, rules: config.hba }
-    : { version: 0, rules: options.hba };
-}
+  /** Forgets the last check. The server is opening or closing. */
+  reset(): void {
+    this.parseError = this.#password = null;
+    this.result = { kind: "ok" };
+    this.dueAtMs = this.#ctx.nowMs + FIRST_CHECK_MS;
+  }
 
-/** Forgets the last check. The server is opening or closing. */
-function resetLoginCheck({ loginCheck, options }: WithLoginCheck): void {
-  loginCheck.parseError = null;
-  loginCheck.password = null;
-  loginCheck.result = { kind: "ok" };
-  loginCheck.dueAtMs = options.clock.nowMs() + FIRST_CHECK_MS;
-}
-
-/**
- * Checks that PostgreSQL can parse its pg_hba file and, on the primary, that a login succeeds. A failure is reported
- * and has the file written again. It never causes a failover: the next primary would have the same configuration.
- *
- * @returns Whether the file must be written and loaded again.
- */
-export async function checkClientLogins(
-  agent: WithLoginCheck,
-): Promise<boolean> {
-  const { loginCheck, options: { instance, clock, log } } = agent;
-  const nextAtMs = clock.nowMs() + CHECK_INTERVAL_MS;
-  loginCheck.dueAtMs = nextAtMs;
-  try {
-    const login = await tryLogin(agent);
-    const parseError = await instance.findRulesFault({
-      timeoutMs: QUERY_TIMEOUT_MS,
-    });
-    const wasReset = loginCheck.dueAtMs !== nextAtMs;
-    if (wasReset) return false;
-    if (parseError !== null && loginCheck.parseError === null) {
-      log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+  /**
+   * Checks that PostgreSQL can parse its pg_hba file and, on the primary, that a login succeeds. Returns whether the
+   * file must be written and loaded again. A failure never causes a failover: the next primary would have the same
+   * configuration.
+   */
+  async run(): Promise<boolean> {
+    const { pg, nowMs, log } = this.#ctx;
+    const nextAtMs = this.dueAtMs = nowMs + CHECK_INTERVAL_MS;
+    try {
+      const login = await this.#tryLogin();
+      const parseError = await pg.status.findRulesFault(BRIEFLY);
+      const wasReset = this.dueAtMs !== nextAtMs;
+      if (wasReset) return false;
+      if (parseError !== null && this.parseError === null) {
+        log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+      }
+      if (login.kind === "refused" && this.result.kind !== "refused") {
+        log("error", `Clients cannot log in. ${login.why}`);
+      }
+      // A file that has just been repaired must be loaded, too.
+      const mustReload = login.kind === "refused" ||
+        (parseError ?? this.parseError) !== null;
+      this.parseError = parseError;
+      this.result = login;
+      return mustReload;
+    } catch (error) {
+      log(
+        "debug",
+        `Could not check that clients can log in: ${messageOf(error)}`,
+      );
+      return false;
     }
-    if (login.kind === "refused" && loginCheck.result.kind !== "refused") {
-      log("error", `Clients cannot log in. ${login.why}`);
+  }
+
+  async #tryLogin(): Promise<LoginCheck> {
+    const { server, pg: { logins } } = this.#ctx;
+    if (server?.kind !== "primary") return { kind: "ok" };
+    const first = this.#password === null
+      ? null
+      : await logins.checkLogin(this.#password);
+    if (first && first.kind !== "refused") return first;
+    // The role may have been dropped or changed, which says nothing about clients.
+    try {
+      this.#password = await logins.resetLoginCheckRole();
+    } catch (error) {
+      if (first) return first;
+      throw error;
     }
-    // A file that has just been repaired must be loaded, too.
-    const mustReload = login.kind === "refused" ||
-      (parseError ?? loginCheck.parseError) !== null;
-    loginCheck.parseError = parseError;
-    loginCheck.result = login;
-    return mustReload;
-  } catch (error) {
+    return await logins.checkLogin(this.#password);
+  }
+}
+
+/** Brings the cluster's pg_hba rules to the local PostgreSQL. */
+export class ClientRules {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  #isChecking = false;
+  /** The configuration version whose rules PostgreSQL parsed last. */
+  #checkedVersion: number | null = null;
+  /** When the rules may be checked again after a check that could not run. */
+  #retryAtMs = -Infinity;
+  /** When refused rules are checked again; infinite while none are refused. */
+  #recheckAtMs = Infinity;
+  /** The rules by which the server admits clients; null until PostgreSQL has accepted a set. */
+  #inForce: HbaRuleSet | null;
+  /** Whether PostgreSQL must still reload the accepted rules. */
+  #mustReload = false;
+  #refused: RulesFault | null = null;
+
+  constructor(ctx: Context, files: ServerFiles) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#inForce = ctx.pg.files.acceptedRules;
+  }
+
+  /**
+   * Puts the rules in force once this node's PostgreSQL has accepted all of them, and checks that clients can log in.
+   * The checks run in the background, so no change of primary waits for them.
+   */
+  async reconcile(): Promise<void> {
+    const ctx = this.#ctx;
+    if (this.#isChecking) return;
+    if (this.#mustReload) {
+      if (this.#isOpen()) await this.#files.apply();
+      this.#mustReload = false;
+      this.#inForce = ctx.pg.files.acceptedRules;
+    }
+    if (ctx.view?.data.kind !== "present" || ctx.job) return;
+    const { nowMs } = ctx;
+    const wanted = wantedRules(ctx);
+    const areRulesDue =
+      (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&
+      nowMs >= this.#retryAtMs;
+    const isLoginDue = this.#isOpen() && ctx.isAnswering &&
+      nowMs >= this.#files.loginCheck.dueAtMs;
+    if (!areRulesDue && !isLoginDue) return;
+    this.#isChecking = true;
+    ctx.tasks.own(this.#check(areRulesDue ? wanted : null));
+  }
+
+  #isOpen(): boolean {
+    return this.#ctx.isUp && this.#files.rendered.hba === "open";
+  }
+
+  /** Checks rules, or without any a login. */
+  async #check(wanted: HbaRuleSet | null): Promise<void> {
+    try {
+      if (wanted) await this.#checkRules(wanted);
+      else if (await this.#files.loginCheck.run()) this.#mustReload = true;
+    } catch (error) {
+      this.#ctx.warn(error);
+      this.#retryAtMs = this.#ctx.nowMs + RETRY_MS;
+    }
+    this.#isChecking = false;
+    if (this.#mustReload) this.#ctx.waker.wake();
+  }
+
+  async #checkRules(wanted: HbaRuleSet): Promise<void> {
+    const { pg, log, options: { hba } } = this.#ctx;
+    if (
+      this.#checkedVersion === null && hba.length > 0 &&
+      JSON.stringify(hba) !== JSON.stringify(wanted.rules)
+    ) {
+      log(
+        "warning",
+        "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show",
+      );
+    }
+    pg.files.wantRules(wanted);
+    const fault = await pg.files.validateWantedRules();
+    this.#checkedVersion = wanted.version;
+    this.#recheckAtMs = fault ? this.#ctx.nowMs + RECHECK_MS : Infinity;
+    if (fault && fault.why === this.#refused?.why) return;
+    this.#refused = fault;
+    this.#mustReload = true;
+    if (!fault) return;
+    const effect = fault.isShut
+      ? "No client can log in"
+      : "The previous rules stay in force";
     log(
-      "debug",
-      `Could not check that clients can log in: ${messageOf(error)}`,
+      "error",
+      `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`,
     );
-    return false;
   }
-}
 
-async function tryLogin(
-  { loginCheck, observed: { view }, options: { instance } }: WithLoginCheck,
-): Promise<LoginCheck> {
-  if (view?.server.kind !== "primary") return { kind: "ok" };
-  const first = loginCheck.password === null
-    ? null
-    : await instance.checkLogin(loginCheck.password);
-  if (first !== null && first.kind !== "refused") return first;
-  // The role may have been dropped or changed, which says nothing about clients.
-  try {
-    loginCheck.password = await instance.resetLoginCheckRole();
-  } catch (error) {
-    if (first === null) throw error;
-    return first;
+  /** What is wrong with this node's rules, or null. */
+  get fault(): string | null {
+    const { parseError } = this.#files.loginCheck;
+    return this.#refused?.why ??
+      (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
   }
-  return await instance.checkLogin(loginCheck.password);
+
+  /** Why no client can log in on this node, or null. */
+  whyLoginsFail(): string | null {
+    const { parseError, result } = this.#files.loginCheck;
+    if (this.#refused?.isShut) return this.#refused.why;
+    if (this.#inForce?.rules.length === 0) return "there is no pg_hba rule";
+    if (result.kind === "refused") return this.fault ?? result.why;
+    // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
+    return this.#ctx.server?.kind === "standby" && parseError !== null
+      ? this.fault
+      : null;
+  }
+
+  report(): Partial<AgentReport> {
+    return {
+      ...this.#inForce && { hbaVersion: this.#inForce.version },
+      ...this.#refused && { hbaRefusedVersion: this.#checkedVersion ?? 0 },
+      ...this.#files.loginCheck.result.kind === "full" && { isFull: true },
+    };
+  }
 }

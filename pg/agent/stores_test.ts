@@ -1,12 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { EMPTY_DURABLE_STATE } from "../policy/mod.ts";
-import {
-  isManaged,
-  loadDurableState,
-  loadMemberPassword,
-  saveDurableState,
-} from "./stores.ts";
+import { localMachine } from "./ports.ts";
+import { isManaged, loadDurableState, Store } from "./stores.ts";
+
+function open(directory: string): Promise<Store> {
+  return Store.open(localMachine(directory));
+}
 
 async function withDirectory(
   run: (directory: string) => Promise<void>,
@@ -27,9 +27,10 @@ Deno.test("what an agent saves comes back, and nothing at first (R12)", async ()
       pledge: 7,
       incarnation: 99,
       epoch: 6,
+      followed: 6,
       upstream: { id: 2, epoch: 6 },
     };
-    await saveDurableState(directory, saved);
+    await (await open(directory)).update(saved);
     assertEquals(await loadDurableState(directory), saved);
   });
 });
@@ -43,7 +44,7 @@ Deno.test("a directory is pgraft's own once an agent has pledged, founded or clo
   ] as const;
   for (const [patch, expected] of cases) {
     await withDirectory(async (directory) => {
-      await saveDurableState(directory, { ...EMPTY_DURABLE_STATE, ...patch });
+      await (await open(directory)).update(patch);
       assertEquals(await isManaged(directory), expected);
     });
   }
@@ -51,9 +52,9 @@ Deno.test("a directory is pgraft's own once an agent has pledged, founded or clo
 
 Deno.test("a node has one password of its own, in a file that only it can read", async () => {
   await withDirectory(async (directory) => {
-    const own = await loadMemberPassword(directory);
+    const own = (await open(directory)).password;
     assert(own.password.length >= 32 && !own.verifier.includes(own.password));
-    assertEquals(await loadMemberPassword(directory), own);
+    assertEquals((await open(directory)).password, own);
     const { mode } = await Deno.stat(join(directory, "replication.json"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
   });

@@ -1,16 +1,11 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
-import {
-  createUpstreamPart,
-  probeUpstreamPort,
-  recordUpstreamActivity,
-  recordUpstreamPort,
-} from "./observe_standby.ts";
+import { UpstreamWatch } from "./standby.ts";
 
 const HOUR_MS = 3_600_000;
 
 Deno.test("a clock that jumps between two looks does not silence an upstream", () => {
-  const upstream = createUpstreamPart(0);
+  const upstream = new UpstreamWatch(0);
   const cases = [
     // What the first look finds may be long past.
     [1000, { messageId: "a", agoMs: 300 }, 700],
@@ -22,13 +17,13 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
     [1600, { messageId: "e", agoMs: -HOUR_MS }, 1600],
   ] as const;
   for (const [nowMs, sign, messageAtMs] of cases) {
-    recordUpstreamActivity(upstream, sign, nowMs);
+    upstream.recordActivity(sign, nowMs);
     assertEquals(upstream.messageAtMs, messageAtMs);
   }
 });
 
 Deno.test("an upstream that has refused still counts as refusing when its address vanishes", () => {
-  const upstream = createUpstreamPart(0);
+  const upstream = new UpstreamWatch(0);
   const ports = [
     "unknown",
     "refused",
@@ -36,7 +31,7 @@ Deno.test("an upstream that has refused still counts as refusing when its addres
     "listening",
     "unknown",
   ] as const;
-  assertEquals(ports.map((port) => recordUpstreamPort(upstream, port)), [
+  assertEquals(ports.map((port) => upstream.recordPort(port)), [
     false,
     true,
     true,
@@ -46,15 +41,15 @@ Deno.test("an upstream that has refused still counts as refusing when its addres
 });
 
 Deno.test("a name lookup that hangs holds up no observation, and is not repeated", async () => {
-  const upstream = createUpstreamPart(0);
+  const upstream = new UpstreamWatch(0);
   let probes = 0;
   const hang = (): Promise<never> => new Promise(() => probes++);
   assertEquals(
-    await probeUpstreamPort(upstream, systemClock(), hang),
+    await upstream.probePort(systemClock(), hang),
     "unknown",
   );
   assertEquals(
-    await probeUpstreamPort(upstream, systemClock(), hang),
+    await upstream.probePort(systemClock(), hang),
     "unknown",
   );
   assertEquals(probes, 1);

@@ -5,7 +5,6 @@ import {
   nullIfMissing,
   pause,
   readFully,
-  systemClock,
 } from "../../base/mod.ts";
 import {
   backupKeys,
@@ -14,6 +13,8 @@ import {
 } from "../archive/mod.ts";
 import {
   type BackupFile,
+  CLOCK,
+  CONTROL_FILE,
   type DedicatedConnection,
   listBackup,
   parseControl,
@@ -21,6 +22,7 @@ import {
   requireLsn,
   startBackupStatement,
   stopBackupStatement,
+  totalBytesOf,
   WAL_END_QUERY,
 } from "../instance/mod.ts";
 import {
@@ -46,8 +48,6 @@ const INDEX_BYTES = 1024 * 1024;
 const MAX_UPLOADS = 4;
 /** The start includes a checkpoint. */
 const STATEMENT_TIMEOUT_MS = 3_600_000;
-const CONTROL_FILE = "global/pg_control";
-const CLOCK = systemClock();
 
 /** Options of {@linkcode copyBaseBackup}. */
 interface BaseBackupOptions
@@ -74,19 +74,8 @@ interface Part {
   bytes: number;
 }
 
-interface Copying {
-  readonly options: BaseBackupOptions;
-  readonly listed: readonly BackupFile[];
-  /** The parent's sizes of the files whose pages tell when they changed. */
-  readonly known: ReadonlyMap<string, number>;
-  /** The files with the sizes that were read. */
-  readonly files: BackupFile[];
-  /** The buffers of uploaded parts. A new one would cost a page fault for every 4 kB. */
-  readonly spare: Part["buffer"][];
-  parts: number;
-}
-
-function emptyPart(spare: Copying["spare"]): Part {
+/** `spare` has the buffers of uploaded parts. A new one would cost a page fault for every 4 kB. */
+function emptyPart(spare: Part["buffer"][]): Part {
   return {
     buffer: spare.pop() ??
       new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES),
@@ -135,12 +124,19 @@ async function readControlFile(
   return stable.length;
 }
 
-/** A file is read up to its listed size, and skipped if it is gone: the WAL has all later changes. */
+/**
+ * A file is read up to its listed size, and skipped if it is gone: the WAL has all later changes. `known` has the
+ * parent's sizes of the files whose pages tell when they changed. `files` receives the sizes that were read.
+ */
 async function* readParts(
-  { options, listed, known, files, spare }: Copying,
+  options: BaseBackupOptions,
+  listed: readonly BackupFile[],
+  known: ReadonlyMap<string, number>,
+  files: BackupFile[],
+  spare: Part["buffer"][],
 ): AsyncGenerator<Part> {
   const { dataDir, signal, maxRate, parent } = options;
-  const totalBytes = listed.reduce((sum, { bytes }) => sum + bytes, 0);
+  const totalBytes = totalBytesOf(listed);
   let [part, doneBytes, dueMs] = [emptyPart(spare), 0, CLOCK.nowMs()];
   for (const { path, bytes: listedBytes } of listed) {
     using file = await nullIfMissing(Deno.open(join(dataDir, path)));
@@ -173,7 +169,7 @@ async function* readParts(
         yield part;
         part = emptyPart(spare);
       }
-      // A stall earns no more than a second's worth.
+      // Rate limit: after a stall, allow a burst of at most one second.
       if (maxRate > 0) {
         dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * length / maxRate;
       }
@@ -187,24 +183,6 @@ async function* readParts(
     files.push({ path, bytes: offset });
   }
   yield part;
-}
-
-async function uploadParts(copying: Copying): Promise<Copying> {
-  const { store, id } = copying.options;
-  const keys = backupKeys(id);
-  await forEachInParallel(
-    readParts(copying),
-    MAX_UPLOADS,
-    async ({ buffer, bytes, pieces }) => {
-      const key = keys.part(copying.parts++);
-      await store.create(key, encodePart(buffer, bytes, pieces));
-      copying.spare.push(buffer);
-    },
-  );
-  if ((await store.list(keys.folder)).length >= copying.parts) return copying;
-  throw new Error(
-    "The target lacks parts that it had taken: check its storage",
-  );
 }
 
 /** A database that was made or moved since the parent has copied pages, which look older than they are. */
@@ -272,14 +250,23 @@ export async function copyBaseBackup(
     ? comparableFiles(former, databases)
     : new Map();
   const listing = await listBackup(dataDir);
-  const { files, parts } = await uploadParts({
-    options,
-    listed: listing.files,
-    known,
-    files: [],
-    spare: [],
-    parts: 0,
-  });
+  const keys = backupKeys(id);
+  const files: BackupFile[] = [];
+  const spare: Part["buffer"][] = [];
+  let parts = 0;
+  await forEachInParallel(
+    readParts(options, listing.files, known, files, spare),
+    MAX_UPLOADS,
+    async ({ buffer, bytes, pieces }) => {
+      await store.create(keys.part(parts++), encodePart(buffer, bytes, pieces));
+      spare.push(buffer);
+    },
+  );
+  if ((await store.list(keys.folder)).length < parts) {
+    throw new Error(
+      "The target lacks parts that it had taken: check its storage",
+    );
+  }
   const [stop] = await run<{ lsn: string; label: string }>(
     stopBackupStatement(major),
   );
@@ -301,6 +288,6 @@ export async function copyBaseBackup(
     parent: parent && known.size > 0 ? parent.id : null,
     startLsn: requireLsn(start?.lsn),
     endLsn: Math.max(requireLsn(stop?.lsn), requireLsn(end?.lsn)),
-    databaseBytes: files.reduce((sum, { bytes }) => sum + bytes, 0),
+    databaseBytes: totalBytesOf(files),
   };
 }

@@ -5,14 +5,18 @@ import {
   readTextFileIfExists,
   removeIfThere,
   sendSignal,
-  systemClock,
   withTimeout,
 } from "../../base/mod.ts";
 import {
-  connectAtSocket,
+  CLOCK,
+  Connections,
   type DedicatedConnection,
+  DEFAULT_QUERY_TIMEOUT_MS,
   killProcessesIn,
   readControl,
+  settingFlags,
+  settleWithin,
+  socketIn,
   spawnCommand,
 } from "../instance/mod.ts";
 import type { RestoreSite } from "./unpack.ts";
@@ -21,7 +25,6 @@ const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
-const CLOCK = systemClock();
 
 /**
  * Asks this process for each file, over the server's own input and output. If this process dies, the signal ends the
@@ -144,9 +147,7 @@ async function launch(
   return spawnCommand(join(binaries.dir, "postgres"), [
     "-D",
     dataDir,
-    ...Object.entries(all).flatMap((
-      [name, value],
-    ) => ["-c", `${name}=${value}`]),
+    ...settingFlags(Object.entries(all)),
   ], {});
 }
 
@@ -188,13 +189,13 @@ export async function startTemporaryServer(
       if (failures.length > 0) throw failures[0];
       return false;
     },
-    connect: (user, database) =>
-      connectAtSocket({
-        clock: CLOCK,
-        socketPath: join(socketDir, `.s.PGSQL.${port}`),
-        user,
-        database,
-      }),
+    connect: (superuser, database) =>
+      new Connections({
+        socketPath: socketIn(socketDir, port),
+        superuser,
+        dataDir,
+        log: () => {},
+      }).open({ database, timeoutMs: DEFAULT_QUERY_TIMEOUT_MS }),
     async stop(): Promise<void> {
       if (isRunning) sendSignal(child.pid, "SIGINT");
       const status = await withTimeout(exited, {
@@ -213,8 +214,8 @@ export async function startTemporaryServer(
     },
     async [Symbol.asyncDispose](): Promise<void> {
       if (isRunning) sendSignal(child.pid, "SIGQUIT");
-      await withTimeout(exited, { clock: CLOCK, timeoutMs: QUIT_TIMEOUT_MS });
-      await killProcessesIn({ clock: CLOCK }, dataDir);
+      await settleWithin(QUIT_TIMEOUT_MS, exited);
+      await killProcessesIn(dataDir);
       await ended;
     },
   };
@@ -223,6 +224,6 @@ export async function startTemporaryServer(
 /** Removes a temporary copy, and ends the server that a killed process has left in it. */
 export async function removeTemporaryCopy(dataDir: string): Promise<void> {
   if (!await pathExists(dataDir)) return;
-  await killProcessesIn({ clock: CLOCK }, dataDir);
+  await killProcessesIn(dataDir);
   await removeIfThere(dataDir);
 }

@@ -4,8 +4,6 @@ import {
   type Lsn,
   numbersBetween,
   readFully,
-  systemClock,
-  writeAll,
 } from "../../base/mod.ts";
 import { backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
@@ -14,7 +12,10 @@ import {
   freeBytesAt,
   listBackup,
   makeLocation,
+  openInCopy,
   runCommand,
+  totalBytesOf,
+  writePiece,
 } from "../instance/mod.ts";
 import {
   type BackupManifest,
@@ -91,7 +92,7 @@ export async function checkRestoreSite(
   );
   await requireRestoreRoom(
     site,
-    here.reduce((sum, { bytes }) => sum + bytes, 0),
+    totalBytesOf(here),
   );
 }
 
@@ -115,14 +116,6 @@ async function makeDirectories(
   }
 }
 
-function openForWriting(dataDir: string, path: string): Promise<Deno.FsFile> {
-  return Deno.open(join(dataDir, path), {
-    write: true,
-    create: true,
-    mode: 0o600,
-  });
-}
-
 /** An older backup of the chain may have files that are shorter by now, or gone. */
 async function writePart(
   { dataDir, purpose }: RestoreSite,
@@ -136,10 +129,13 @@ async function writePart(
     Map.groupBy(wanted, ({ path }) => path),
     MAX_OPEN_FILES,
     async ([path, pieces]) => {
-      using file = await openForWriting(dataDir, path);
+      using file = await openInCopy(dataDir, path);
       for (const { offset, data } of pieces) {
-        if (offset > 0) await file.seek(offset, Deno.SeekMode.Start);
-        await writeAll(file, data.subarray(0, (sizes.get(path) ?? 0) - offset));
+        await writePiece(
+          file,
+          offset,
+          data.subarray(0, (sizes.get(path) ?? 0) - offset),
+        );
       }
       // The disk writes large files while later parts are unpacked, and not all of them at the end.
       const bytes = pieces.reduce((sum, { data }) => sum + data.length, 0);
@@ -182,7 +178,7 @@ export async function unpackBackup(
   await forEachInParallel(
     manifest.files.filter(({ bytes }) => bytes === 0),
     MAX_OPEN_FILES,
-    async ({ path }) => (await openForWriting(dataDir, path)).close(),
+    async ({ path }) => (await openInCopy(dataDir, path)).close(),
   );
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, {
     mode: 0o600,
@@ -197,7 +193,7 @@ export async function syncRestoredData(
     "--sync-only",
     "-D",
     dataDir,
-  ], { clock: systemClock(), timeoutMs: SYNC_TIMEOUT_MS, signal });
+  ], { timeoutMs: SYNC_TIMEOUT_MS, signal });
   if (code !== 0) {
     throw new Error(
       `${dataDir} could not be synced: ${stderr.trim()}. Check the disk`,

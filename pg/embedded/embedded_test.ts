@@ -1,7 +1,13 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { EmbeddedError, listPinnedPackages, npmPlatform } from "./pins.ts";
-import { copyPackage, embeddedMajors, provideEmbedded } from "./provide.ts";
+import {
+  copyPackage,
+  EmbeddedError,
+  embeddedMajors,
+  listPinnedPackages,
+  npmPlatform,
+  provideEmbedded,
+} from "./provide.ts";
 
 const PLATFORMS = ["linux-x64", "linux-arm64"];
 const LINK = { source: "native/lib/libq.so.5", target: "native/lib/libq.so" };

@@ -6,5 +6,4 @@
  *
  * @module
  */
-export * from "./pins.ts";
 export * from "./provide.ts";

@@ -18,7 +18,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     const { instance, dataDir } = standby;
     const refuses = (end: ShutdownCheckpoint, why: string): Promise<unknown> =>
       assertRejects(
-        () => instance.adoptStandby(end, { isDryRun: false }),
+        () => instance.founding.adoptStandby(end, { isDryRun: false }),
         InstanceError,
         why,
       );
@@ -30,7 +30,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
       () => hasReplayedAll(standby, primary),
     );
     await instance.stop("fast");
-    const earlier = await instance.inspect();
+    const earlier = await instance.data.inspect();
     assert(earlier.kind === "present");
     await refuses(earlier, "replayed WAL after");
 
@@ -41,14 +41,15 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
       () => hasReplayedAll(standby, primary),
     );
     await primary.instance.stop("fast");
-    const end = await primary.instance.inspect();
+    const end = await primary.instance.data.inspect();
     assert(end.kind === "present");
     // A standby that lost its connection on a busy machine gets the last record from here.
     await primary.instance.start();
     await untilInstance(
       "b has the checkpoint",
       async () =>
-        ((await instance.observe({ timeoutMs: LIMIT_MS })).replayLsn ?? 0) >
+        ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ??
+          0) >
           end.checkpointLsn,
     );
     await refuses(end, "works in it");
@@ -64,7 +65,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     await refuses(end, "knows 9");
     await Deno.remove(stray);
 
-    await instance.adoptStandby(end, { isDryRun: false });
+    await instance.founding.adoptStandby(end, { isDryRun: false });
     await instance.start();
     assertEquals(await readRows(standby), [1, 2]);
     await instance.promote({ timeoutMs: LIMIT_MS });

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
-import { pathExists, systemClock } from "../../base/mod.ts";
+import { pathExists } from "../../base/mod.ts";
 import { longTest } from "../../tests/kits/long.ts";
 import {
   type InstanceKit,
@@ -15,7 +15,7 @@ import {
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { surveyAdoption } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
-import { runSingle } from "./logins.ts";
+import { runSingle } from "./founding.ts";
 import { runCommand } from "./processes.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
@@ -27,7 +27,6 @@ async function run(
 ): Promise<void> {
   const { binaries } = made.options;
   const result = await runCommand(join(binaries.dir, program), words, {
-    clock: systemClock(),
     timeoutMs: LIMIT_MS,
   });
   if (result.code !== 0) throw new Error(`${program}: ${result.stderr}`);
@@ -106,7 +105,7 @@ longTest(
       const { dataDir, instance } = made;
       // As in databases that PostgreSQL 14 made.
       await runSingle(
-        { clock: systemClock(), options: made.options },
+        made.options.binaries,
         dataDir,
         [
           "GRANT CREATE ON SCHEMA public TO PUBLIC",
@@ -127,7 +126,7 @@ longTest(
           /no data checksums/,
         ]
       ) assertMatch(words, part);
-      await instance.adopt({ resumes: false });
+      await instance.founding.adopt({ resumes: false });
       assertMatch(
         made.log.join("\n"),
         /Everybody may create in the schema public of the database "postgres"/,
@@ -136,16 +135,18 @@ longTest(
       await Deno.remove(join(dataDir, "standby.signal"));
       await startByHand(made);
       await instance.stop("immediate");
-      await instance.adopt({ resumes: true });
+      await instance.founding.adopt({ resumes: true });
       const kept = (name: string): Promise<string> =>
         Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
       assertEquals(await kept("pg_hba.conf"), OWN_HBA);
       assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
-      await instance.render(STANDALONE);
+      await instance.files.render(STANDALONE);
       await instance.start();
-      const view = await instance.observe({ timeoutMs: LIMIT_MS });
+      const view = await instance.status.observe({ timeoutMs: LIMIT_MS });
       assertEquals([view.inRecovery, view.drift], [true, []]);
-      await instance.createFillerHistory(await instance.newestTimeline() + 1);
+      await instance.wal.createFillerHistory(
+        await instance.wal.newestTimeline() + 1,
+      );
       await instance.promote({ timeoutMs: LIMIT_MS });
       const [row] = await instance.query<{ all: string }>(
         `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
@@ -235,13 +236,13 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
         }).output();
         assert(success);
         // Its run directory is made by the first call.
-        await made.instance.inspect();
+        await made.instance.data.inspect();
         await prepare(made);
         const before = await contentsOf(made.dataDir);
         assertMatch(await problemsOf(made), words);
         const error = await assertRejects(
           () =>
-            made.instance.adopt({
+            made.instance.founding.adopt({
               resumes: false,
             }),
           InstanceError,
@@ -266,7 +267,7 @@ longTest(
       const made = await foreign(kit, "a");
       const other = await kit.make("a", { superuser: "nobody_here" });
       const error = await assertRejects(
-        () => other.instance.adopt({ resumes: false }),
+        () => other.instance.founding.adopt({ resumes: false }),
         InstanceError,
       );
       assertMatch(error.message, /no superuser "nobody_here".*set superuser/);
@@ -274,7 +275,7 @@ longTest(
         await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")),
         OWN_HBA,
       );
-      await made.instance.adopt({
+      await made.instance.founding.adopt({
         resumes: false,
       });
       await untilInstance(
@@ -288,7 +289,7 @@ Deno.test("a database without a postgresql.conf is adopted, as Debian makes them
   withKit(async (kit) => {
     const { dataDir, instance } = await foreign(kit, "a");
     await Deno.remove(join(dataDir, "postgresql.conf"));
-    await instance.adopt({ resumes: false });
-    await instance.render(STANDALONE);
+    await instance.founding.adopt({ resumes: false });
+    await instance.files.render(STANDALONE);
     await instance.start();
   }));

@@ -16,13 +16,9 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import {
-  BackupFormatError,
-  decodeBackup,
-  encodeBackup,
-} from "./backup_copy.ts";
-import { namesToCopy } from "./backup_source.ts";
-import type { CloneOptions } from "./types.ts";
+import { decodeBackup, encodeBackup } from "./backup_stream.ts";
+import { BackupFormatError, namesToCopy } from "./copying.ts";
+import type { CloneOptions } from "./rejoin.ts";
 import { walSegmentName } from "./wal_reader.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
@@ -60,7 +56,7 @@ async function streamsFrom(
   made: TestInstance,
   source: TestInstance,
 ): Promise<void> {
-  await made.instance.render(following(source, "b"));
+  await made.instance.files.render(following(source, "b"));
   await made.instance.start();
   await untilInstance("it streams", () => isStreaming(made));
   await untilInstance("it has caught up", () => hasReplayedAll(made, source));
@@ -81,12 +77,12 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
     await writeRow(source, 1);
     await source.instance.query("create unlogged table public.gone (id int)");
     await source.instance.query("insert into public.gone values (1)");
-    await source.instance.setSlots(["pgraft_b"]);
+    await source.instance.sessions.setSlots(["pgraft_b"]);
     await Deno.writeTextFile(join(source.dataDir, "pgsql_tmp1"), "not ours");
     let isWritten = false;
     const copy = await bare(kit, "b");
     const progress: number[] = [];
-    await copy.instance.clone({
+    await copy.instance.rejoin.clone({
       ...cloneFrom(source, () =>
         backupSentBy(source, async (readBytes) => {
           if (isWritten || readBytes < 1_000_000) return;
@@ -111,7 +107,10 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
       async () => await sessionsAndSlots(source) === 0,
     );
     // Without its source it comes to a whole state: everything that it needs was sent.
-    await copy.instance.render({ ...following(source, "b"), upstream: null });
+    await copy.instance.files.render({
+      ...following(source, "b"),
+      upstream: null,
+    });
     await copy.instance.start();
     assertEquals(await readRows(copy), [1, 2, 3, 4]);
     await copy.instance.stop("fast");
@@ -127,10 +126,10 @@ longTest(
       const primary = await kit.primary("a");
       await writeRow(primary, 1);
       const source = await kit.standby("s", primary);
-      await primary.instance.setSlots(["pgraft_s", "pgraft_b"]);
+      await primary.instance.sessions.setSlots(["pgraft_s", "pgraft_b"]);
       let written = 1;
       const copy = await bare(kit, "b");
-      await copy.instance.clone(
+      await copy.instance.rejoin.clone(
         cloneFrom(source, () =>
           backupSentBy(source, async (readBytes) => {
             if (readBytes < 1_000_000 * written || written > 8) return;
@@ -150,7 +149,7 @@ longTest(
         async () => await sessionsAndSlots(source) === 0,
       );
       // Without anybody it comes to a whole state, of whatever moment.
-      await copy.instance.render({
+      await copy.instance.files.render({
         ...following(primary, "b"),
         upstream: null,
       });
@@ -169,7 +168,7 @@ Deno.test("a standby without a stream makes no copies", () =>
   withKit(async (kit) => {
     const primary = await kit.primary("a");
     const source = await kit.standby("s", primary);
-    await source.instance.render({
+    await source.instance.files.render({
       ...following(primary, "s"),
       upstream: null,
     });
@@ -180,7 +179,10 @@ Deno.test("a standby without a stream makes no copies", () =>
     );
     const copy = await bare(kit, "b");
     await assertRejects(
-      () => copy.instance.clone(cloneFrom(source, () => backupSentBy(source))),
+      () =>
+        copy.instance.rejoin.clone(
+          cloneFrom(source, () => backupSentBy(source)),
+        ),
       Error,
       "streams from none",
     );
@@ -193,12 +195,14 @@ longTest(
       const source = await kit.primary("a");
       const copy = await bare(kit, "b");
       const random = seededRandom(1);
-      await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
+      await copy.instance.rejoin.clone(
+        cloneFrom(source, () => backupSentBy(source)),
+      );
       let wholeBytes = 0;
       for await (const bytes of backupSentBy(source)) {
         wholeBytes += bytes.length;
       }
-      const before = await copy.instance.inspect();
+      const before = await copy.instance.data.inspect();
       const cuts = [0, 1, 7, 9, 300, wholeBytes - 1];
       for (let more = 0; more < 4; more++) {
         cuts.push(randomBelow(random, wholeBytes));
@@ -206,14 +210,14 @@ longTest(
       for (const cut of cuts) {
         await assertRejects(
           () =>
-            copy.instance.clone(
+            copy.instance.rejoin.clone(
               cloneFrom(source, () => cutAt(backupSentBy(source), cut)),
             ),
           Error,
           "Cloning from the agent of",
           `cut at ${cut}`,
         );
-        assertEquals(await copy.instance.inspect(), before);
+        assertEquals(await copy.instance.data.inspect(), before);
         const names = (await Array.fromAsync(Deno.readDir(kit.root)))
           .map(({ name }) => name).sort();
         assertEquals(names, ["a", "a.run", "b", "b.run"]);
@@ -229,7 +233,7 @@ longTest(
 const CLONER = `
 const { createInstance } = await import(Deno.args[0]);
 const { options, login, part, port } = JSON.parse(Deno.args[1]);
-const instance = createInstance({
+const instance = await createInstance({
   ...options, parameters: new Map(), hbaRules: [], log: () => {},
 });
 async function* stuck() {
@@ -237,7 +241,7 @@ async function* stuck() {
   console.log("stuck");
   await new Promise((resolve) => setTimeout(resolve, 600000));
 }
-await instance.clone({
+await instance.rejoin.clone({
   source: { host: "127.0.0.1", port }, ...login,
   systemId: null, keepOld: true, openBackup: stuck,
 });
@@ -276,7 +280,7 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
   withKit(async (kit) => {
     const source = await kit.primary("a");
     await writeRow(source, 1);
-    await source.instance.setSlots(["pgraft_b"]);
+    await source.instance.sessions.setSlots(["pgraft_b"]);
     const copy = await bare(kit, "b");
     const part = join(kit.root, "part");
     const pieces = await Array.fromAsync(backupSentBy(source));
@@ -295,9 +299,11 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
       );
       assert(left.length > 10);
       assert(!left.some(({ name }) => name === "backup_label"));
-      assertEquals((await copy.instance.inspect()).kind, "empty");
+      assertEquals((await copy.instance.data.inspect()).kind, "empty");
     }
-    await copy.instance.clone(cloneFrom(source, () => backupSentBy(source)));
+    await copy.instance.rejoin.clone(
+      cloneFrom(source, () => backupSentBy(source)),
+    );
     await streamsFrom(copy, source);
     assertEquals(await readRows(copy), [1]);
   }));
@@ -355,7 +361,11 @@ Deno.test("clone() refuses paths that lead out of the data directory", () =>
           encodeBackup({ type: "piece", path, offset: 0 }),
         ]);
       await assertRejects(
-        () => copy.instance.clone({ ...cloneFrom(copy, evil), systemId: "1" }),
+        () =>
+          copy.instance.rejoin.clone({
+            ...cloneFrom(copy, evil),
+            systemId: "1",
+          }),
         Error,
         "is no path within",
       );
@@ -379,7 +389,11 @@ Deno.test("clone() refuses paths that lead out of the data directory", () =>
       const other = (): ReadableStream<Uint8Array> =>
         ReadableStream.from([encodeBackup(frame)]);
       await assertRejects(
-        () => copy.instance.clone({ ...cloneFrom(copy, other), systemId: "2" }),
+        () =>
+          copy.instance.rejoin.clone({
+            ...cloneFrom(copy, other),
+            systemId: "2",
+          }),
         Error,
         said,
       );

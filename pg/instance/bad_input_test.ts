@@ -6,6 +6,7 @@ import {
   LOGIN,
   PROGRAMS,
   STANDALONE,
+  type TestInstance,
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
@@ -119,7 +120,7 @@ Deno.test("initialize() and start() refuse a directory with something else in it
     await refuses(
       "foreign_data",
       words,
-      () => instance.initialize(),
+      () => instance.founding.initialize(),
     );
     await refuses("unreadable_data", words, () => instance.start());
     assertEquals(await Deno.readTextFile(`${dataDir}/letter.txt`), "dear");
@@ -129,13 +130,13 @@ Deno.test("inspect() says why data cannot be used", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     const why = async (): Promise<string> => {
-      const state = await instance.inspect();
+      const state = await instance.data.inspect();
       return state.kind === "unusable" ? state.reason : state.kind;
     };
     await refuses(
       "foreign_data",
       /holds the data of cluster \d+: adopt/,
-      () => instance.initialize(),
+      () => instance.founding.initialize(),
     );
     const control = await Deno.readFile(`${dataDir}/global/pg_control`);
     await Deno.writeFile(`${dataDir}/global/pg_control`, control.with(40, 77));
@@ -165,13 +166,13 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
     const { instance, port } = await kit.initialized("a");
     const listener = Deno.listen({ hostname: "127.0.0.1", port });
     kit.defer(() => listener.close());
-    await instance.render(STANDALONE);
+    await instance.files.render(STANDALONE);
     await refuses(
       "port_taken",
       /127\.0\.0\.1:\d+ is taken.*elsewhere/,
       () => instance.start(),
     );
-    assertEquals(await instance.isOccupied(), false);
+    assertEquals(instance.processes.isOccupied(), false);
   }));
 
 Deno.test("start() hands on what PostgreSQL says of a wrong parameter", () =>
@@ -191,7 +192,7 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
     const { instance, log } = await kit.initialized("a", {
       parameters: new Map([["max_conections", "5"], ["work_mem", "5MB"]]),
     });
-    await instance.render(STANDALONE);
+    await instance.files.render(STANDALONE);
     await instance.start();
     await instance.keepClosed();
     assertEquals(await instance.reload(), null);
@@ -218,15 +219,18 @@ Deno.test("reload() says that a pg_hba rule can't be read any more, and the form
     });
     const bases = `${dataDir}/bases`;
     await Deno.writeTextFile(bases, "postgres\n");
-    await instance.render({ ...STANDALONE, hba: "open" });
+    await instance.files.render({ ...STANDALONE, hba: "open" });
     await instance.start();
     assertEquals(await instance.reload(), null);
-    assertEquals(await instance.findRulesFault({ timeoutMs: LIMIT_MS }), null);
+    assertEquals(
+      await instance.status.findRulesFault({ timeoutMs: LIMIT_MS }),
+      null,
+    );
     await Deno.remove(bases);
     const why = /bases/;
     await refuses("bad_setting", why, () => instance.reload());
     assertMatch(await instance.reload({ of: "settings" }) ?? "", why);
-    const fault = await instance.findRulesFault({ timeoutMs: LIMIT_MS });
+    const fault = await instance.status.findRulesFault({ timeoutMs: LIMIT_MS });
     assertMatch(fault ?? "", why);
   }));
 
@@ -240,7 +244,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
     await refuses(
       "disk_full",
       /no space left: free some/,
-      () => instance.initialize(),
+      () => instance.founding.initialize(),
     );
     const names = (await Array.fromAsync(Deno.readDir(kit.root))).map((
       { name },
@@ -254,9 +258,9 @@ Deno.test("initialize() that fails at the role says why, without the password", 
     await refuses(
       "command_failed",
       /role "pg_mine" failed.*reserved/,
-      () => instance.initialize(),
+      () => instance.founding.initialize(),
     );
-    assertEquals(await instance.inspect(), { kind: "empty" });
+    assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
 Deno.test("clone() ends at once when the copy cannot fit, and leaves the former data", () =>
@@ -275,9 +279,9 @@ Deno.test("clone() ends at once when the copy cannot fit, and leaves the former 
     await refuses(
       "disk_full",
       /needs \d+ bytes.*are free/,
-      () => instance.clone(options),
+      () => instance.rejoin.clone(options),
     );
-    assertEquals((await instance.inspect()).kind, "present");
+    assertEquals((await instance.data.inspect()).kind, "present");
     await untilInstance(
       "its children are gone",
       () => !allProcessTitles().includes("sleep 1001"),
@@ -295,7 +299,7 @@ Deno.test({
       const from = (
         port: number,
         systemId: string | null = null,
-      ): Parameters<typeof b.instance.clone>[0] => ({
+      ): Parameters<typeof b.instance.rejoin.clone>[0] => ({
         source: { host: "127.0.0.1", port },
         ...LOGIN,
         systemId,
@@ -304,29 +308,29 @@ Deno.test({
       await refuses(
         "not_stopped",
         /stop it before the clone/,
-        () => a.instance.clone(from(a.port)),
+        () => a.instance.rejoin.clone(from(a.port)),
       );
       await refuses(
         "command_failed",
         /Cloning from 127\.0\.0\.1:9 failed.*refused/,
-        () => b.instance.clone(from(9)),
+        () => b.instance.rejoin.clone(from(9)),
       );
       await refuses(
         "foreign_data",
         /expected 42: correct the address/,
-        () => b.instance.clone(from(a.port, "42")),
+        () => b.instance.rejoin.clone(from(a.port, "42")),
       );
       const abort = AbortSignal.abort();
       await refuses(
         "aborted",
         /was aborted/,
-        () => b.instance.clone({ ...from(a.port), signal: abort }),
+        () => b.instance.rejoin.clone({ ...from(a.port), signal: abort }),
       );
-      assertEquals(await b.instance.inspect(), { kind: "empty" });
+      assertEquals(await b.instance.data.inspect(), { kind: "empty" });
       await refuses(
         "bad_setting",
         /cannot be next.*choose a higher/,
-        () => a.instance.createFillerHistory(2),
+        () => a.instance.wal.createFillerHistory(2),
       );
     }),
 });
@@ -335,20 +339,22 @@ Deno.test("a directory of data that could not be replaced is refused, and one th
   withKit(async (kit) => {
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
-    const { instance } = await kit.make("a", { dataDir: `${parent}/a` });
+    const make = (): Promise<TestInstance> =>
+      kit.make("a", { dataDir: `${parent}/a` });
     await refuses(
       "bad_directory",
       /can't make directories in ".*\/shut": chown/,
-      () => instance.inspect(),
+      make,
     );
     await Deno.chmod(parent, 0o700);
-    assertEquals(await instance.inspect(), { kind: "empty" });
+    const { instance } = await make();
+    assertEquals(await instance.data.inspect(), { kind: "empty" });
 
     const { instance: other, dataDir } = await kit.initialized("b");
     await Deno.chmod(dataDir, 0);
-    assertEquals((await other.inspect()).kind, "unusable");
+    assertEquals((await other.data.inspect()).kind, "unusable");
     await Deno.chmod(dataDir, 0o700);
-    assertEquals((await other.inspect()).kind, "present");
+    assertEquals((await other.data.inspect()).kind, "present");
   }));
 
 Deno.test("a socket's directory in /tmp that somebody else has prepared is not entered", () =>
@@ -363,12 +369,11 @@ Deno.test("a socket's directory in /tmp that somebody else has prepared is not e
     await Deno.mkdir(target, { mode: 0o755 });
     await Deno.symlink(target, trap);
     kit.defer(() => Deno.remove(trap));
-    const { instance } = await kit.make("a", { runDir });
     const refused = (): Promise<void> =>
       refuses(
         "bad_directory",
         /made by another user/,
-        () => instance.inspect(),
+        () => kit.make("a", { runDir }),
       );
     await refused();
     assertEquals(((await Deno.stat(target)).mode ?? 0) & 0o777, 0o755);
@@ -389,5 +394,8 @@ Deno.test("a run directory whose name is too long for a socket works", () =>
     const dir = /^"([^"]+)"/.exec(row?.dirs ?? "")?.[1] ?? "";
     assert(dir.startsWith("/tmp/pgraft-"), dir);
     kit.defer(() => Deno.remove(dir, { recursive: true }));
-    assertEquals((await instance.probe({ timeoutMs: LIMIT_MS })).kind, "ok");
+    assertEquals(
+      (await instance.status.probe({ timeoutMs: LIMIT_MS })).kind,
+      "ok",
+    );
   }));

@@ -45,7 +45,7 @@ Deno.test("a standby is cut from its upstream whatever the users have put into i
     const before = await Deno.stat(path);
     await append(b, "postgresql.conf", MISTAKES);
     await append(b, "postgresql.auto.conf", ["nonsense"]);
-    await b.instance.render(STANDALONE);
+    await b.instance.files.render(STANDALONE);
     assertEquals(await b.instance.reload({ ...LIMIT, of: "settings" }), null);
     const shown = await b.instance.query<{ conninfo: string; memory: string }>(
       `select current_setting('primary_conninfo') as conninfo,
@@ -103,7 +103,7 @@ Deno.test("words about a line that somebody had the server say change no file", 
     const a = await kit.initialized("a", {
       parameters: new Map([["shared_buffers", words]]),
     });
-    await a.instance.render(STANDALONE);
+    await a.instance.files.render(STANDALONE);
     const error = await assertRejects(
       () => a.instance.start(LIMIT),
       InstanceError,

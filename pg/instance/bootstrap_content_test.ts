@@ -12,7 +12,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./errors.ts";
-import { NO_CONTENT } from "./initialize.ts";
+import { NO_CONTENT } from "./founding.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
@@ -44,7 +44,7 @@ Deno.test("a new database has the user, the database and the SQL that were asked
         `touch ${kit.root}/archived; true`,
       ], ["log_statement", "all"]]),
     });
-    await made.instance.initialize({
+    await made.instance.founding.initialize({
       firstContent: {
         ...NO_CONTENT,
         locale: "C",
@@ -60,7 +60,7 @@ Deno.test("a new database has the user, the database and the SQL that were asked
         },
       },
     });
-    const state = await made.instance.inspect();
+    const state = await made.instance.data.inspect();
     assert(state.kind === "present");
     assertEquals(
       [state.controlState, state.segmentBytes, state.hasChecksums],
@@ -68,7 +68,7 @@ Deno.test("a new database has the user, the database and the SQL that were asked
     );
     assertEquals(await pathExists(`${kit.root}/archived`), false);
     assertEquals(await pathExists(`${kit.root}/a.run/server.log`), false);
-    await made.instance.render({ ...STANDALONE, hba: "open" });
+    await made.instance.files.render({ ...STANDALONE, hba: "open" });
     await made.instance.start();
     await made.instance.promote({ timeoutMs: LIMIT_MS });
     const database = "shop's";
@@ -114,30 +114,32 @@ longTest(
         ] as const
       ) {
         const error = await assertRejects(() =>
-          made.instance.initialize({
+          made.instance.founding.initialize({
             firstContent: { ...content, sql: { path: "/setup.sql", text } },
           }), InstanceError);
         assertMatch(error.message, words);
         assert(!error.message.includes("et-9f3"));
         seen.push(allProcessTitles());
-        assertEquals(await made.instance.inspect(), { kind: "empty" });
+        assertEquals(await made.instance.data.inspect(), { kind: "empty" });
         assertEquals(await pathExists(`${made.dataDir}.pgraft-new`), false);
         assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
       }
       const staging = `${made.dataDir}.pgraft-new`;
-      assert(seen.every((titles) => !titles.includes(staging)));
+      assert(seen.every((titles) =>
+        !titles.includes(staging)
+      ));
       const taken = await assertRejects(() =>
-        made.instance.initialize({
+        made.instance.founding.initialize({
           firstContent: {
             ...content,
             user: { name: "postgres", password: null },
           },
         }), InstanceError);
       assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
-      await made.instance.initialize({
+      await made.instance.founding.initialize({
         firstContent: content,
       });
-      assertEquals((await made.instance.inspect()).kind, "present");
+      assertEquals((await made.instance.data.inspect()).kind, "present");
     }),
 );
 
@@ -146,7 +148,7 @@ longTest(
   () =>
     withKit(async (kit) => {
       const made = await kit.make("a");
-      const slow = made.instance.initialize({
+      const slow = made.instance.founding.initialize({
         firstContent: {
           ...NO_CONTENT,
           sql: { path: "/slow.sql", text: "select pg_sleep(3600)" },
@@ -160,7 +162,7 @@ longTest(
       const left = pidsIn(staging);
       assert(left.length > 0);
       kit.defer(() => slow);
-      await made.instance.initialize();
+      await made.instance.founding.initialize();
       await slow;
       assertEquals(pidsIn(staging), []);
       assertEquals(allProcessTitles().includes(staging), false);

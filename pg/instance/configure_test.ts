@@ -22,7 +22,7 @@ Deno.test("checkParameters() gives no value to a process as an argument, where e
       binaries: { ...PROGRAMS, dir },
     });
     const check = (name: string, value: string): Promise<string | null> =>
-      instance.checkParameters(new Map([[name, value]]));
+      instance.files.checkParameters(new Map([[name, value]]));
     assertEquals(await check("archive_command", "s3 --key='AKIA' \\ %p"), null);
     assertMatch(
       await check("log_statement", "AKIA") ?? "",

@@ -1,22 +1,31 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
+import { type HostPort, messageOf, pause, sendSignal } from "../../base/mod.ts";
+import type { InstanceLog } from "./data_dir.ts";
 import {
-  type Clock,
-  type HostPort,
-  messageOf,
-  type WaitLimits,
-  withTimeout,
-} from "../../base/mod.ts";
-import { InstanceError, TOO_MANY_CONNECTIONS } from "./errors.ts";
+  InstanceError,
+  nativeCodeOf,
+  sqlStateOf,
+  TOO_MANY_CONNECTIONS,
+} from "./errors.ts";
+import {
+  CLOCK,
+  isLoginLocked,
+  pidsIn,
+  settleWithin,
+  type Timeout,
+  titleOf,
+} from "./processes.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
-type ConnectionName = "control" | "probe" | "work" | "waits";
+export type ConnectionName = "control" | "probe" | "work" | "waits";
+type Settings = Readonly<Record<string, string>>;
 
 /**
  * Startup settings of every session. They override database and role defaults; with `role` a database owner could
  * otherwise choose the session's privileges.
  */
-const START_SETTINGS: Readonly<Record<string, string>> = {
+const START_SETTINGS: Settings = {
   role: "none",
   standard_conforming_strings: "on",
   default_transaction_read_only: "off",
@@ -29,7 +38,7 @@ const START_SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /** Additional settings for the agent's own statements. */
-const OWN_SETTINGS: Readonly<Record<string, string>> = {
+const OWN_SETTINGS: Settings = {
   // With another path a superuser's session runs the functions and operators of whoever may create in `public`, or
   // owns the database.
   search_path: "pg_catalog, pg_temp",
@@ -63,7 +72,7 @@ const IMPATIENT = {
 
 /** R9: the probe never waits for standbys. */
 const KEPT_SETTINGS: Readonly<
-  Record<ConnectionName, Readonly<Record<string, string>>>
+  Record<ConnectionName, Settings>
 > = {
   control: IMPATIENT,
   probe: { ...IMPATIENT, synchronous_commit: "local" },
@@ -89,10 +98,15 @@ const LOST_CODES: readonly string[] = [
   "57P02",
 ];
 
-/** The address and password of a login over TCP. */
-interface TcpLogin extends HostPort {
-  readonly password: string;
-}
+/** SQLSTATE lock_not_available. */
+const LOCK_NOT_AVAILABLE = "55P03";
+
+/** Other clients may take a freed slot first. */
+const MAX_TRIES = 5;
+/** The process title of a backend that waits for a network client to authenticate. */
+const UNPROVEN = /\(\d+\) authentication$/;
+/** How long a terminated backend needs to free its connection slot. */
+const LEAVE_MS = 20;
 
 /** A dedicated connection. The caller must close it. */
 export interface DedicatedConnection {
@@ -108,56 +122,20 @@ export interface DedicatedConnection {
   end(): Promise<void>;
 }
 
-/** All connections of this process to the local server. */
-export interface Connections {
+/** How to open a dedicated connection. */
+export interface ConnectionOptions extends Timeout {
+  readonly settings?: Settings;
+  /** `postgres` by default. */
+  readonly database?: string;
+  /** The superuser by default. */
+  readonly user?: string;
+  /** By default the login is over the local socket, without a password. */
+  readonly tcp?: HostPort & { readonly password: string };
   /**
-   * The backend PIDs of the agent's sessions, which are spared when clients are terminated. Unlike a name, a PID
-   * cannot be faked.
+   * Whether the connection runs users' statements. It then has the role's `search_path`, so the agent must set one
+   * before its own statements, and it is terminated with the clients.
    */
-  ownPids(): ReadonlySet<number>;
-  /** The server's own socket. */
-  readonly socketPath: string;
-  /** Runs one statement on a persistent connection. */
-  run<T>(
-    name: ConnectionName,
-    text: string,
-    params: readonly unknown[],
-    timeoutMs: number,
-  ): Promise<T[]>;
-  /** Opens a dedicated connection. */
-  open(options: {
-    readonly timeoutMs: number;
-    readonly settings?: Readonly<Record<string, string>>;
-    /** @default {"postgres"} */
-    readonly database?: string;
-    /** @default {the superuser} */
-    readonly user?: string;
-    /** @default {the local socket, without a password} */
-    readonly tcp?: TcpLogin;
-    /**
-     * Whether the connection runs users' statements. It then has the role's `search_path`, so the agent must set one
-     * before its own statements, and it is terminated with the clients.
-     *
-     * @default {false}
-     */
-    readonly isForUsers?: boolean;
-  }): Promise<DedicatedConnection>;
-  /** Closes the persistent connections; the next statement reconnects. */
-  drop(): Promise<void>;
-}
-
-interface Statement {
-  readonly text: string;
-  readonly params: readonly unknown[];
-  readonly timeoutMs: number;
-  /** Whether to prepare the statement. Planning the observation query takes ten times as long as running it. */
-  readonly isKept: boolean;
-}
-
-interface PersistentConnections {
-  has(name: ConnectionName): boolean;
-  run<T>(name: ConnectionName, statement: Statement): Promise<T[]>;
-  drop(): Promise<void>;
+  readonly isForUsers?: boolean;
 }
 
 /** A connection and its backend PID, which is 0 until the first response. */
@@ -168,119 +146,311 @@ interface Link {
   pid: number;
 }
 
+/** The server that connections go to. */
 interface Target {
-  readonly clock: Clock;
   readonly socketPath: string;
-  readonly user: string;
-  readonly tcp?: TcpLogin;
-  /** Called when a connection closes. */
-  readonly onLost: () => void;
-  /** Frees connection slots on a full server; returns whether it did. */
-  readonly makeRoom: () => Promise<boolean>;
-  /** Whether a login of a role to a database waits for a lock. */
-  readonly isLoginLocked: (user: string, database: string) => boolean;
+  readonly superuser: string;
+  /** Its processes show a login that waits for a lock, and clients that fill the server without having logged in. */
+  readonly dataDir: string;
+  readonly log: InstanceLog;
 }
 
-/** A target with the connections of the agent's own that have not been ended. */
-interface Site extends Target {
-  readonly links: Set<Link>;
+/**
+ * All connections of this process to a local server. None has a statement without a deadline: where one passes, the
+ * connection is thrown away, since it may be stuck for ever.
+ */
+export class Connections {
+  /** Called when a connection closes. */
+  onLost: () => void = () => {};
+  readonly #target: Target;
+  /** The connections of the agent's own that have not been ended. */
+  readonly #links = new Set<Link>();
+  readonly #kept = new Map<ConnectionName, Link>();
   /**
    * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
    * try would take another connection slot. There is none until this one has ended.
    */
-  readonly lockedLogins: Map<string, LockedLogin>;
-}
+  readonly #lockedLogins = new Map<
+    string,
+    { readonly link: Link; readonly ended: Promise<void> }
+  >();
 
-interface LockedLogin {
-  readonly link: Link;
-  readonly ended: Promise<void>;
-}
+  constructor(target: Target) {
+    this.#target = target;
+  }
 
-function connect(
-  target: Target,
-  settings: Readonly<Record<string, string>>,
-  database = "postgres",
-): Link {
-  const { tcp } = target;
-  const sql = postgres({
-    // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
-    ...tcp
-      ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
-      : { path: target.socketPath },
-    user: target.user,
-    database,
-    pass: tcp?.password ?? "",
-    max: 1,
-    prepare: true,
-    fetch_types: false,
-    idle_timeout: 0,
-    max_lifetime: null,
-    // Each statement has a deadline, which includes its login.
-    connect_timeout: 0,
-    backoff: () => RECONNECT_PAUSE_S,
-    onnotice: () => {},
-    onclose: () => {
-      link.pid = 0;
-      target.onLost();
-    },
-    connection: {
-      application_name: "pgraft",
-      ...START_SETTINGS,
-      ...settings,
-    },
-  });
-  const link: Link = { sql, user: target.user, database, pid: 0 };
-  return link;
-}
+  /** The backends of the agent's sessions, which are spared when clients are terminated. Unlike a name, a PID cannot be faked. */
+  ownPids(): number[] {
+    return [...this.#links].map(({ pid }) => pid).filter((pid) => pid > 0);
+  }
 
-/** `end()` without a timeout may never resolve, so there is always one. */
-async function endNow(
-  { links, lockedLogins }: Site,
-  link: Link,
-): Promise<void> {
-  if (lockedLogins.get(link.database)?.link === link) return;
-  links.delete(link);
-  try {
-    await link.sql.end({ timeout: 0 });
-  } catch {
-    // The connection is already closed.
+  /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
+  run<T>(
+    name: ConnectionName,
+    text: string,
+    params: readonly unknown[],
+    timeoutMs: number,
+  ): Promise<T[]> {
+    return this.#withRoom(async () => {
+      const deadlineMs = CLOCK.nowMs() + timeoutMs;
+      const wasKept = this.#kept.has(name);
+      return await this.#runKept<T>(name, text, params, timeoutMs).catch(
+        (error) => {
+          // Retry only on a reused connection, which may have been lost while idle.
+          if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) {
+            throw error;
+          }
+          return this.#runKept<T>(
+            name,
+            text,
+            params,
+            Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs())),
+          );
+        },
+      ).catch((error) => Promise.reject(this.#translate(error)));
+    });
+  }
+
+  async #runKept<T>(
+    name: ConnectionName,
+    text: string,
+    params: readonly unknown[],
+    timeoutMs: number,
+  ): Promise<T[]> {
+    const link = this.#kept.get(name) ??
+      this.#connect({ settings: KEPT_SETTINGS[name] });
+    this.#kept.set(name, link);
+    try {
+      // Prepared, because planning the observation query takes ten times as long as running it.
+      return await this.#runOnce<T>(link, text, params, timeoutMs, true);
+    } catch (error) {
+      if (link.pid === 0 || !isStillGood(this.#translate(error))) {
+        if (this.#kept.get(name) === link) this.#kept.delete(name);
+        await this.#end(link);
+      }
+      throw error;
+    }
+  }
+
+  /** Opens a dedicated connection. The caller must close it. */
+  open(options: ConnectionOptions): Promise<DedicatedConnection> {
+    const open = async (): Promise<DedicatedConnection> => {
+      const link = this.#connect(options);
+      try {
+        await this.#logIn(link, options.timeoutMs);
+      } catch (error) {
+        await this.#end(link);
+        throw this.#translate(error);
+      }
+      return {
+        pid: link.pid,
+        run: <T>(text: string, params: readonly unknown[], timeoutMs: number) =>
+          this.#runOnce<T>(link, text, params, timeoutMs, false).catch(
+            (error) => {
+              // These are users' statements, whose lock timeouts say nothing about catalogs.
+              throw nativeCodeOf(error) === LOCK_NOT_AVAILABLE
+                ? refusalOf(error)
+                : this.#translate(error);
+            },
+          ),
+        end: () => this.#end(link),
+      };
+    };
+    // A login over TCP stands for a client, and takes no slot away from others.
+    return options.tcp ? open() : this.#withRoom(open);
+  }
+
+  /** Runs `use` on a dedicated connection. Each of its statements gets the timeout anew. */
+  async session<R>(
+    options: ConnectionOptions,
+    use: (run: RunSql, pid: number) => Promise<R>,
+  ): Promise<R> {
+    const connection = await this.open(options);
+    try {
+      return await use(
+        (text, ...params) => connection.run(text, params, options.timeoutMs),
+        connection.pid,
+      );
+    } finally {
+      await connection.end();
+    }
+  }
+
+  /** Closes the persistent connections; the next statement reconnects. */
+  async drop(): Promise<void> {
+    const all = [
+      ...this.#kept.values(),
+      ...this.#lockedLogins.values().map(({ link }) => link),
+    ];
+    this.#kept.clear();
+    this.#lockedLogins.clear();
+    await Promise.all(all.map((link) => this.#end(link)));
+  }
+
+  #connect(
+    {
+      settings,
+      database = "postgres",
+      user = this.#target.superuser,
+      tcp,
+      isForUsers,
+    }: Omit<ConnectionOptions, "timeoutMs">,
+  ): Link {
+    const sql = postgres({
+      // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
+      ...tcp
+        ? { socket: () => createConnection({ host: tcp.host, port: tcp.port }) }
+        : { path: this.#target.socketPath },
+      user,
+      database,
+      pass: tcp?.password ?? "",
+      max: 1,
+      prepare: true,
+      fetch_types: false,
+      idle_timeout: 0,
+      max_lifetime: null,
+      // Each statement has a deadline, which includes its login.
+      connect_timeout: 0,
+      backoff: () => RECONNECT_PAUSE_S,
+      onnotice: () => {},
+      onclose: () => {
+        link.pid = 0;
+        this.onLost();
+      },
+      connection: {
+        application_name: "pgraft",
+        ...START_SETTINGS,
+        ...settings,
+        ...!isForUsers && OWN_SETTINGS,
+      },
+    });
+    const link: Link = { sql, user, database, pid: 0 };
+    if (!isForUsers) this.#links.add(link);
+    return link;
+  }
+
+  async #end(link: Link): Promise<void> {
+    if (this.#lockedLogins.get(link.database)?.link === link) return;
+    this.#links.delete(link);
+    // Without a timeout it may never resolve. It fails only if the connection is already closed.
+    await link.sql.end({ timeout: 0 }).catch(() => {});
+  }
+
+  /** Logs in and learns the backend's PID. No `lock_timeout` holds yet, so the process titles show a wait. */
+  async #logIn(link: Link, timeoutMs: number): Promise<void> {
+    const { user, database } = link;
+    const locked = this.#lockedLogins;
+    const deadlineMs = CLOCK.nowMs() + timeoutMs;
+    const former = locked.get(database)?.ended;
+    if (former && !await settleWithin(LOCK_WAIT_MS, former)) {
+      throw lockedError(null);
+    }
+    // This statement does nothing in a new session, and needs no catalog.
+    const login = link.sql.unsafe("discard plans").then((rows) => {
+      link.pid = rows.state.pid;
+    });
+    while (
+      !await settleWithin(
+        Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()),
+        login,
+      )
+    ) {
+      if (isLoginLocked(this.#target.dataDir, user, database)) {
+        if (locked.has(database)) throw lockedError(null);
+        const ended = login.catch(() => {}).then(async () => {
+          if (locked.get(database)?.link !== link) return;
+          locked.delete(database);
+          await this.#end(link);
+        });
+        locked.set(database, { link, ended });
+        throw lockedError(null);
+      }
+      if (CLOCK.nowMs() >= deadlineMs) throw this.#timedOut(timeoutMs);
+    }
+  }
+
+  /** A result after the deadline is ignored. */
+  async #runOnce<T>(
+    link: Link,
+    text: string,
+    params: readonly unknown[],
+    timeoutMs: number,
+    prepare: boolean,
+  ): Promise<T[]> {
+    const deadlineMs = CLOCK.nowMs() + timeoutMs;
+    if (link.pid === 0) await this.#logIn(link, timeoutMs);
+    const result = await settleWithin(
+      deadlineMs - CLOCK.nowMs(),
+      link.sql.unsafe<T[]>(text, params.map(asParameter), { prepare }),
+    );
+    if (result) return [...result.value] as T[];
+    throw this.#timedOut(timeoutMs);
+  }
+
+  /**
+   * Runs an operation; if the server is full, frees connection slots and retries. Any client holds a slot while it
+   * authenticates, even one reserved for superusers. The affected clients must retry.
+   */
+  async #withRoom<T>(run: () => Promise<T>): Promise<T> {
+    const { dataDir, log } = this.#target;
+    for (let tries = 1;; tries++) {
+      try {
+        return await run();
+      } catch (error) {
+        if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) {
+          throw error;
+        }
+        const pids = pidsIn(dataDir).filter((pid) =>
+          UNPROVEN.test(titleOf(pid))
+        );
+        if (pids.length === 0) throw error;
+        for (const pid of pids) sendSignal(pid, "SIGTERM");
+        log(
+          "warning",
+          "PostgreSQL had no free connection slot: unauthenticated connections were terminated",
+          { logins: pids.length },
+        );
+        await pause(CLOCK, LEAVE_MS);
+      }
+    }
+  }
+
+  /** Converts the client library's error. */
+  #translate(error: unknown): InstanceError {
+    if (error instanceof InstanceError) return error;
+    const code = nativeCodeOf(error);
+    if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
+    if (/^[0-9A-Z]{5}$/.test(code) && !LOST_CODES.includes(code)) {
+      return refusalOf(error);
+    }
+    return new InstanceError(
+      "no_connection",
+      `PostgreSQL does not answer at "${this.#target.socketPath}": ${
+        messageOf(error)
+      } (${code}); see its log`,
+      /^57P0/.test(code) ? code : null,
+    );
+  }
+
+  #timedOut(timeoutMs: number): InstanceError {
+    return new InstanceError(
+      "timeout",
+      `PostgreSQL did not answer at "${this.#target.socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
+    );
   }
 }
 
-function codeOf(error: unknown): string {
-  return error instanceof Error && "code" in error ? String(error.code) : "";
-}
-
-function isLost(error: unknown): boolean {
-  return LOST_CODES.includes(codeOf(error));
-}
-
-/** Converts the client library's error to an `InstanceError`. */
-function translate(error: unknown, socketPath: string): InstanceError {
-  if (error instanceof InstanceError) return error;
-  const code = codeOf(error);
-  if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
-  if (/^[0-9A-Z]{5}$/.test(code) && !isLost(error)) return refusalOf(error);
-  return new InstanceError(
-    "no_connection",
-    `PostgreSQL does not answer at "${socketPath}": ${
-      messageOf(error)
-    } (${code}); see its log`,
-    /^57P0/.test(code) ? code : null,
-  );
-}
+/** Runs a statement in a session. */
+export type RunSql = <T>(text: string, ...params: string[]) => Promise<T[]>;
 
 function refusalOf(error: unknown): InstanceError {
-  const code = codeOf(error);
+  const code = nativeCodeOf(error);
   return new InstanceError(
     "query_failed",
     `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`,
     code,
   );
 }
-
-/** SQLSTATE lock_not_available. */
-const LOCK_NOT_AVAILABLE = "55P03";
 
 function lockedError(sqlState: string | null): InstanceError {
   return new InstanceError(
@@ -290,241 +460,14 @@ function lockedError(sqlState: string | null): InstanceError {
   );
 }
 
-function timeoutError({ socketPath }: Site, timeoutMs: number): InstanceError {
-  return new InstanceError(
-    "timeout",
-    `PostgreSQL did not answer at "${socketPath}" within ${timeoutMs} ms: its disk or the machine may be stuck`,
-  );
-}
-
-/** Logs in and learns the backend's PID. No `lock_timeout` holds yet, so the process titles show a wait. */
-async function logIn(site: Site, link: Link, timeoutMs: number): Promise<void> {
-  const { clock, lockedLogins } = site;
-  const { user, database } = link;
-  const deadlineMs = clock.nowMs() + timeoutMs;
-  const former = lockedLogins.get(database)?.ended;
-  if (
-    former && !await withTimeout(former, { clock, timeoutMs: LOCK_WAIT_MS })
-  ) {
-    throw lockedError(null);
-  }
-  // This statement does nothing in a new session, and needs no catalog.
-  const login = link.sql.unsafe("discard plans").then((rows) => {
-    link.pid = rows.state.pid;
-  });
-  const nextWait = (): WaitLimits => ({
-    clock,
-    timeoutMs: Math.min(LOCK_WAIT_MS, deadlineMs - clock.nowMs()),
-  });
-  while (!await withTimeout(login, nextWait())) {
-    if (site.isLoginLocked(user, database)) {
-      if (!lockedLogins.has(database)) keepLockedLogin(site, link, login);
-      throw lockedError(null);
-    }
-    if (clock.nowMs() >= deadlineMs) throw timeoutError(site, timeoutMs);
-  }
-}
-
-function keepLockedLogin(site: Site, link: Link, login: Promise<void>): void {
-  const ended = login.catch(() => {}).then(async () => {
-    if (site.lockedLogins.get(link.database)?.link !== link) return;
-    site.lockedLogins.delete(link.database);
-    await endNow(site, link);
-  });
-  site.lockedLogins.set(link.database, { link, ended });
-}
-
-/** Runs one statement. A result after the deadline is ignored. */
-async function runOnce<T>(
-  site: Site,
-  link: Link,
-  statement: Statement,
-): Promise<T[]> {
-  const { text, params, timeoutMs, isKept } = statement;
-  const { clock } = site;
-  const deadlineMs = clock.nowMs() + timeoutMs;
-  if (link.pid === 0) await logIn(site, link, timeoutMs);
-  const result = await withTimeout(
-    link.sql.unsafe(text, params.map(asParameter), { prepare: isKept }),
-    { clock, timeoutMs: deadlineMs - clock.nowMs() },
-  );
-  if (result === null) throw timeoutError(site, timeoutMs);
-  return [...result.value] as unknown as T[];
-}
-
-async function openOwn(
-  target: Site,
-  link: Link,
-  timeoutMs: number,
-): Promise<DedicatedConnection> {
-  const run = async <T>(
-    text: string,
-    params: readonly unknown[],
-    boundMs: number,
-  ): Promise<T[]> => {
-    try {
-      return await runOnce<T>(target, link, {
-        text,
-        params,
-        timeoutMs: boundMs,
-        isKept: false,
-      });
-    } catch (error) {
-      // These are users' statements, whose lock timeouts say nothing about catalogs.
-      throw codeOf(error) === LOCK_NOT_AVAILABLE
-        ? refusalOf(error)
-        : translate(error, target.socketPath);
-    }
-  };
-  try {
-    await logIn(target, link, timeoutMs);
-    return { pid: link.pid, run, end: () => endNow(target, link) };
-  } catch (error) {
-    await endNow(target, link);
-    throw translate(error, target.socketPath);
-  }
-}
-
-function createKept(target: Site): PersistentConnections {
-  const kept = new Map<ConnectionName, Link>();
-  return {
-    has: (name) => kept.has(name),
-    run: async <T>(
-      name: ConnectionName,
-      statement: Statement,
-    ): Promise<T[]> => {
-      const link = kept.get(name) ??
-        connect(target, { ...KEPT_SETTINGS[name], ...OWN_SETTINGS });
-      kept.set(name, link);
-      target.links.add(link);
-      try {
-        return await runOnce<T>(target, link, statement);
-      } catch (error) {
-        if (
-          link.pid === 0 || !isStillGood(translate(error, target.socketPath))
-        ) {
-          if (kept.get(name) === link) kept.delete(name);
-          await endNow(target, link);
-        }
-        throw error;
-      }
-    },
-    drop: async () => {
-      const all = [
-        ...kept.values(),
-        ...target.lockedLogins.values().map(({ link }) => link),
-      ];
-      kept.clear();
-      target.lockedLogins.clear();
-      await Promise.all(all.map((link) => endNow(target, link)));
-    },
-  };
-}
-
 /** An error of the statement leaves the connection good; after any other, a new one is surest. */
 function isStillGood(error: InstanceError): boolean {
   return error.code === "locked" || error.code === "query_failed" &&
       !/^(53|57P)/.test(error.sqlState ?? "");
 }
 
-/**
- * Keeps connections to the local server. None has a statement without a deadline: where one passes, the
- * connection is thrown away, since it may be stuck for ever.
- *
- * @param target The socket and the role.
- */
-export function createConnections(target: Target): Connections {
-  const site: Site = { ...target, links: new Set(), lockedLogins: new Map() };
-  const kept = createKept(site);
-  return {
-    ownPids: () =>
-      new Set([...site.links].map(({ pid }) => pid).filter((pid) => pid > 0)),
-    socketPath: target.socketPath,
-    run: (name, text, params, timeoutMs) =>
-      withRoom(
-        site,
-        () => runKept(site, kept, name, { text, params, timeoutMs }),
-      ),
-    open: (
-      { timeoutMs, settings, database, user, tcp, isForUsers = false },
-    ) => {
-      const open = (): Promise<DedicatedConnection> => {
-        const link = connect(
-          { ...target, user: user ?? target.user, ...tcp && { tcp } },
-          { ...settings, ...isForUsers ? {} : OWN_SETTINGS },
-          database,
-        );
-        if (!isForUsers) site.links.add(link);
-        return openOwn(site, link, timeoutMs);
-      };
-      // A login over TCP stands for a client, and takes no slot away from others.
-      return tcp ? open() : withRoom(site, open);
-    },
-    drop: () => kept.drop(),
-  };
-}
-
-/** Other clients may take a freed slot first. */
-const MAX_TRIES = 5;
-
-/** Runs an operation; if the server is full, frees connection slots and retries. */
-async function withRoom<T>(
-  { makeRoom }: Site,
-  run: () => Promise<T>,
-): Promise<T> {
-  for (let tries = 1;; tries++) {
-    try {
-      return await run();
-    } catch (error) {
-      const isFull = error instanceof InstanceError &&
-        error.sqlState === TOO_MANY_CONNECTIONS;
-      if (!isFull || tries === MAX_TRIES || !await makeRoom()) throw error;
-    }
-  }
-}
-
-async function runKept<T>(
-  { clock, socketPath }: Site,
-  kept: PersistentConnections,
-  name: ConnectionName,
-  { text, params, timeoutMs }: Omit<Statement, "isKept">,
-): Promise<T[]> {
-  const deadlineMs = clock.nowMs() + timeoutMs;
-  const wasKept = kept.has(name);
-  const isKept = true;
-  try {
-    return await kept.run<T>(name, { text, params, timeoutMs, isKept });
-  } catch (error) {
-    // Retry only on a reused connection, which may have been lost while idle.
-    if (!wasKept || !isLost(error)) throw translate(error, socketPath);
-  }
-  const leftMs = Math.max(1, Math.ceil(deadlineMs - clock.nowMs()));
-  try {
-    return await kept.run<T>(name, { text, params, timeoutMs: leftMs, isKept });
-  } catch (error) {
-    throw translate(error, socketPath);
-  }
-}
-
 function asParameter(value: unknown): string | number | boolean | null {
   if (value === null || value === undefined) return null;
   if (typeof value === "number" || typeof value === "boolean") return value;
   return String(value);
-}
-
-/** Opens a session with the agent's settings on a temporary server. */
-export function connectAtSocket(
-  { database, ...server }: {
-    readonly clock: Clock;
-    readonly socketPath: string;
-    readonly user: string;
-    readonly database: string;
-  },
-): Promise<DedicatedConnection> {
-  return createConnections({
-    ...server,
-    onLost: () => {},
-    makeRoom: () => Promise.resolve(false),
-    isLoginLocked: () => false,
-  }).open({ database, timeoutMs: DEFAULT_QUERY_TIMEOUT_MS });
 }

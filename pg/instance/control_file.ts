@@ -30,7 +30,7 @@ export interface ControlData {
   /** Decimal, as PostgreSQL writes it. */
   readonly systemId: string;
   /** The cluster state. */
-  readonly controlState: ControlState;
+  readonly controlState: typeof STATES[number];
   /** The timeline of the last checkpoint; the server may be on a later one. */
   readonly timeline: number;
   /** The LSN of the last checkpoint. */
@@ -57,17 +57,8 @@ export type ShutdownCheckpoint = Pick<
   "systemId" | "timeline" | "checkpointLsn"
 >;
 
-/** The cluster state, as pg_controldata prints it. */
-type ControlState =
-  | "starting up"
-  | "shut down"
-  | "shut down in recovery"
-  | "shutting down"
-  | "in crash recovery"
-  | "in archive recovery"
-  | "in production";
-
-const STATES: readonly ControlState[] = [
+/** The cluster states, as pg_controldata prints them. */
+const STATES = [
   "starting up",
   "shut down",
   "shut down in recovery",
@@ -75,7 +66,7 @@ const STATES: readonly ControlState[] = [
   "in crash recovery",
   "in archive recovery",
   "in production",
-];
+] as const;
 
 /** Where a format of pg_control has the fields that move between versions. */
 interface Layout {

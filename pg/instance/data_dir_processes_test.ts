@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { untilInstance } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { createDataDirProcesses } from "./processes.ts";
+import { Occupants } from "./processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
@@ -34,7 +34,7 @@ function sleepIn(directory: string): Sleeper {
 Deno.test("occupants are seen, killed, and newcomers with them once those have gone (R23)", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
-    const occupants = createDataDirProcesses(root);
+    const occupants = new Occupants(root);
     assertEquals(occupants.isAny(), false);
     await using first = sleepIn(root);
     assertEquals(occupants.isAny(), true);

@@ -1,3 +1,4 @@
+/** Durable writes, free space, and the directories of tablespaces. */
 import { statfs } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import {
@@ -7,32 +8,88 @@ import {
   pathExists,
   readTextFileIfExists,
   removeIfThere,
-  withTimeout,
+  syncPath,
+  writePrivateFile,
 } from "../../base/mod.ts";
-import { readControl } from "./control_file.ts";
-import { InstanceError, makePrivate } from "./errors.ts";
-import type { InstanceContext } from "./instance_context.ts";
-import { listWalFiles } from "./wal_reader.ts";
+import { InstanceError, nativeCodeOf } from "./errors.ts";
 
-/** A hung disk does not answer. */
-const STATFS_TIMEOUT_MS = 2_000;
-/** Backups and pg_rewind skip names that begin so. */
-const PROBE_FILE = "pgsql_tmp_pgraft_probe";
 /** The name of a copy's subdirectory in a tablespace location that is not empty. */
 const OWN_NAME = /^pgraft-[0-9a-f]{8}$/;
 /** Marks an incomplete tablespace copy. It holds the path of the staging directory. */
 export const UNFINISHED = "pgraft_unfinished_copy";
-const MB = 2 ** 20;
 
-/** For a directory that can't be measured yet. */
-const FALLBACK_BYTES = 1024 * MB;
+/** Creates a directory if needed and sets mode 0700. */
+export async function makePrivate(path: string): Promise<void> {
+  await Deno.mkdir(path, { recursive: true, mode: 0o700 });
+  await Deno.chmod(path, 0o700);
+}
 
-/** PostgreSQL removes WAL only at a checkpoint, so this much must stay free for the WAL until then. */
-const MARGIN_BYTES = 2048 * MB;
+/** Writes a file so that a crash leaves the old or the new one, whole. */
+export async function writeDurably(
+  path: string,
+  content: string | Uint8Array,
+): Promise<void> {
+  try {
+    await writePrivateFile(path, content, `${path}.pgraft-new`);
+  } catch (error) {
+    throw asDiskFull(error, path);
+  }
+}
 
-/** A smaller change of the limit is not worth a reload. */
-const TOLERANCE = 0.1;
+/**
+ * Replaces a file atomically, without fsync, if its content differs. For files that every start rewrites. Returns
+ * whether it wrote.
+ */
+export async function replaceIfChanged(
+  path: string,
+  content: string,
+): Promise<boolean> {
+  if (await readTextFileIfExists(path) === content) return false;
+  const draft = `${path}.pgraft-new`;
+  try {
+    await removeIfThere(draft);
+    await Deno.writeTextFile(draft, content, { mode: 0o600, createNew: true });
+    await Deno.rename(draft, path);
+  } catch (error) {
+    throw asDiskFull(error, path);
+  }
+  return true;
+}
 
+/** Writes a file durably if its content differs; returns whether it wrote. */
+export async function writeIfChanged(
+  path: string,
+  content: string,
+): Promise<boolean> {
+  if (await readTextFileIfExists(path) === content) return false;
+  await writeDurably(path, content);
+  return true;
+}
+
+/** Renames and syncs the parent directory. */
+export async function renameDurably(from: string, to: string): Promise<void> {
+  try {
+    await Deno.rename(from, to);
+  } catch (error) {
+    if (["EBUSY", "EXDEV"].includes(nativeCodeOf(error))) {
+      throw new InstanceError(
+        "bad_directory",
+        `Directory "${to}" or "${from}" is a mount point and cannot be renamed: use a directory inside of it as data directory`,
+      );
+    }
+    throw error;
+  }
+  await syncPath(dirname(to));
+}
+
+/** Converts an out-of-space error to `disk_full`; returns others unchanged. */
+export function asDiskFull(error: unknown, path: string): unknown {
+  if (!["ENOSPC", "EDQUOT"].includes(nativeCodeOf(error))) return error;
+  return new InstanceError(
+    "disk_full",
+    `No space is left for "${path}": free some, or move the data directory to a larger disk`,
+  );
+}
 /** The free bytes on the file system of a directory, whose parent must exist. */
 export async function freeBytesAt(dataDir: string): Promise<number> {
   const path = await pathExists(dataDir) ? dataDir : dirname(dataDir);
@@ -40,63 +97,25 @@ export async function freeBytesAt(dataDir: string): Promise<number> {
   return bavail * bsize;
 }
 
-/** The free bytes on the data directory's file system; null on a timeout. */
-export async function diskFreeBytes(
-  context: InstanceContext,
-): Promise<number | null> {
-  const limits = { clock: context.clock, timeoutMs: STATFS_TIMEOUT_MS };
-  return (await withTimeout(freeBytesAt(context.dataDir), limits))?.value ??
-    null;
-}
-
-async function writeAndSync(path: string): Promise<void> {
-  using file = await Deno.open(path, {
-    write: true,
-    create: true,
-    mode: 0o600,
-  });
-  await file.write(Uint8Array.of(0));
-  await file.syncData();
-}
-
-/** Whether a write of the agent's own to the data directory returns in time, with or without an error. */
-export async function syncsInTime(
-  { dataDir, diskProbe, clock }: InstanceContext,
-  timeoutMs: number,
-): Promise<boolean> {
-  // Each write that hangs holds a thread, so there is only one.
-  diskProbe.pending ??= writeAndSync(join(dataDir, PROBE_FILE)).catch(() => {})
-    .finally(() => diskProbe.pending = null);
-  return await withTimeout(diskProbe.pending, { clock, timeoutMs }) !== null;
-}
-
-/** The tablespace's location without a copy's subdirectory. */
-function placeOf(location: string): string {
-  return OWN_NAME.test(basename(location)) ? dirname(location) : location;
-}
-
 /**
  * Chooses a tablespace directory: the source's location if it is empty here, otherwise a subdirectory. So a clone can
  * keep the former copy, and never overwrites existing files.
- *
- * @param location Where the source has it.
- * @param staging The directory of data that is being filled.
- * @returns An empty directory.
  */
 export async function makeLocation(
   location: string,
   staging: string,
 ): Promise<string> {
-  const context = placeOf(location);
-  await removeUnfinished(context, staging);
-  await makeSpace(context);
-  for (const name of await listNames(context)) {
+  // The source's location may itself be a copy's subdirectory.
+  const top = OWN_NAME.test(basename(location)) ? dirname(location) : location;
+  await removeUnfinished(top, staging);
+  await makeSpace(top);
+  for (const name of await listNames(top)) {
     if (OWN_NAME.test(name)) {
-      await removeUnfinished(join(context, name), staging);
+      await removeUnfinished(join(top, name), staging);
     }
   }
-  if ((await listNames(context)).length === 0) return context;
-  const own = join(context, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
+  if ((await listNames(top)).length === 0) return top;
+  const own = join(top, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
   await makePrivate(own);
   return own;
 }
@@ -134,57 +153,7 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
   return found;
 }
 
-/**
- * Removes a data directory and the tablespace subdirectories created for it. A tablespace's top directory may hold
- * other files, so it is kept with a warning.
- *
- * @param context The instance.
- * @param dataDir The copy; not the one that is used.
- */
-export async function removeCopy(
-  context: InstanceContext,
-  dataDir: string,
-): Promise<void> {
-  if (!await pathExists(dataDir)) return;
-  const kept = new Set(
-    context.dataDir === dataDir ? [] : await locationsOf(context.dataDir),
-  );
-  for (const location of await locationsOf(dataDir)) {
-    if (kept.has(location) || !await pathExists(location)) continue;
-    if (OWN_NAME.test(basename(location))) {
-      await remove(context, location);
-      continue;
-    }
-    context.options.log(
-      "warning",
-      `What the former copy had of a tablespace stays in "${location}", as pgraft did not make that directory: remove its PG_… directory if nobody else needs it`,
-    );
-  }
-  await removeIfThere(dataDir);
-}
-
-async function remove(
-  context: InstanceContext,
-  location: string,
-): Promise<void> {
-  try {
-    await removeIfThere(location);
-  } catch (error) {
-    context.options.log(
-      "warning",
-      `"${location}" of a former copy could not be removed: ${
-        messageOf(error)
-      }`,
-    );
-  }
-}
-
-/**
- * Rewrites tablespace_map with the local locations.
- *
- * @param text The source's map.
- * @param links The local locations by OID.
- */
+/** Rewrites tablespace_map with the local locations. */
 export function mapTablespaces(
   text: string,
   links: ReadonlyMap<string, string>,
@@ -200,52 +169,29 @@ export function mapTablespaces(
 }
 
 /**
- * How much WAL slots may keep (R41): half of the room, and nearly all of it for a standby that commits depend on.
- *
- * @param roomBytes The free space of the disk, plus the WAL on it.
- * @param neededBytes How far the standbys that commits depend on are behind.
+ * Removes a copy and the tablespace subdirectories created for it, except those in `kept`. A tablespace's top
+ * directory may hold other files, so it stays, with a warning.
  */
-export function retentionBytes(roomBytes: number, neededBytes: number): number {
-  const half = roomBytes / 2;
-  return neededBytes < half / 2
-    ? half
-    : Math.max(half, Math.min(0.9 * roomBytes, roomBytes - MARGIN_BYTES));
-}
-
-async function measureRoom(dataDir: string): Promise<number | null> {
-  try {
-    const control = await readControl(dataDir);
-    if (typeof control === "string") return null;
-    const files = await listWalFiles(dataDir, /^[0-9A-F]{24}$/);
-    return await freeBytesAt(join(dataDir, "pg_wal")) +
-      files.length * control.segmentBytes;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
+export async function removeWithTablespaces(
+  copy: string,
+  kept: readonly string[],
+  warn: (message: string) => void,
+): Promise<void> {
+  for (const location of await locationsOf(copy)) {
+    if (kept.includes(location) || !await pathExists(location)) continue;
+    if (OWN_NAME.test(basename(location))) {
+      await removeIfThere(location).catch((error) =>
+        warn(
+          `"${location}" of a former copy could not be removed: ${
+            messageOf(error)
+          }`,
+        )
+      );
+    } else {
+      warn(
+        `What the former copy had of a tablespace stays in "${location}", as pgraft did not make that directory: remove its PG_… directory if nobody else needs it`,
+      );
+    }
   }
-}
-
-/** Measures the disk, and returns whether the limit has changed. */
-export async function measureRetention(
-  { dataDir, retention }: InstanceContext,
-  neededBytes: number,
-): Promise<boolean> {
-  const roomBytes = await measureRoom(dataDir);
-  if (roomBytes === null) return false;
-  const bytes = retentionBytes(roomBytes, neededBytes);
-  const former = retention.bytes;
-  if (former !== null && Math.abs(bytes - former) < TOLERANCE * former) {
-    return false;
-  }
-  retention.bytes = bytes;
-  return true;
-}
-
-/** The default of `max_slot_wal_keep_size`. */
-export async function retentionSetting(
-  context: InstanceContext,
-): Promise<[string, string]> {
-  if (context.retention.bytes === null) await measureRetention(context, 0);
-  const bytes = context.retention.bytes ?? FALLBACK_BYTES;
-  return ["max_slot_wal_keep_size", `${Math.floor(bytes / MB)}MB`];
+  await removeIfThere(copy);
 }

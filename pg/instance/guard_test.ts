@@ -15,10 +15,10 @@ const GRACE_MS = 300;
 const AGENT = `
 const { createInstance } = await import(Deno.args[0]);
 const options = JSON.parse(Deno.args[1]);
-const instance = createInstance({
+const instance = await createInstance({
   ...options, parameters: new Map(), hbaRules: [], log: () => {},
 });
-await instance.startGuard({ graceMs: ${GRACE_MS} });
+await instance.processes.startGuard({ graceMs: ${GRACE_MS} });
 Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
@@ -51,7 +51,7 @@ async function startAgent(
 
 async function started(kit: InstanceKit): Promise<TestInstance> {
   const made = await kit.initialized("a");
-  await made.instance.render(STANDALONE);
+  await made.instance.files.render(STANDALONE);
   await made.instance.start();
   return made;
 }
@@ -78,7 +78,7 @@ Deno.test("the guard stops PostgreSQL when the agent was killed (R8)", () =>
     await kill(agent);
     await untilInstance(
       "PostgreSQL is stopped",
-      async () => !await made.instance.isOccupied(),
+      () => !made.instance.processes.isOccupied(),
     );
     await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
@@ -87,13 +87,13 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const agent = await startAgent(kit, made);
-    const postmaster = await made.instance.postmaster();
+    const postmaster = await made.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
     await kill(agent);
     await untilInstance(
       "PostgreSQL is stopped",
-      async () => !await made.instance.isOccupied(),
+      () => !made.instance.processes.isOccupied(),
     );
     await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
@@ -102,12 +102,14 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const agent = await startAgent(kit, made);
-    const guard = await made.instance.startGuard({ graceMs: LIMIT_MS });
+    const guard = await made.instance.processes.startGuard({
+      graceMs: LIMIT_MS,
+    });
     assertEquals(guards(made), 2);
     await kill(agent);
     await untilInstance("the former guard is gone", () => guards(made) === 1);
-    assert(await made.instance.postmaster() !== null);
+    assert(await made.instance.processes.postmaster() !== null);
     await guard.release();
     assertEquals(guards(made), 0);
-    assert(await made.instance.postmaster() !== null);
+    assert(await made.instance.processes.postmaster() !== null);
   }));

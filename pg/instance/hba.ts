@@ -1,5 +1,8 @@
+import type { NamedHbaRule } from "../cluster/mod.ts";
+import type { InstanceOptions } from "./data_dir.ts";
 import { InstanceError } from "./errors.ts";
-import type { InstanceOptions } from "./types.ts";
+
+/** The text of pg_hba.conf and pg_ident.conf. */
 
 /** The first line of every file that pgraft fully owns. */
 export const OWNED_FILE_MARK = "# Written by pgraft, which undoes changes.";
@@ -20,7 +23,29 @@ export type HbaOptions = Pick<
   InstanceOptions,
   "superuser" | "replicationUser" | "tls" | "hbaRules"
 >;
+/** A whole set of pg_hba rules. */
+export interface HbaRuleSet {
+  /** The version of the cluster's configuration that has these rules; 0 for the node's own file. */
+  readonly version: number;
+  readonly rules: readonly NamedHbaRule[];
+}
 
+/** Why PostgreSQL does not take the users' rules for pg_hba. */
+export interface RulesFault {
+  readonly why: string;
+  /** Whether no client can log in, because there are no earlier rules to fall back to. */
+  readonly isShut: boolean;
+}
+
+/** The users' rules for pg_hba. */
+export interface UserRules {
+  /** The configured rules. */
+  wanted: HbaRuleSet;
+  /** The last set that PostgreSQL accepted; null for none. */
+  accepted: HbaRuleSet | null;
+  /** Why the configured rules were rejected; null if they are valid or unchecked. */
+  fault: RulesFault | null;
+}
 function quoteName(name: string): string {
   return `"${name.replaceAll('"', "")}"`;
 }
@@ -44,22 +69,22 @@ export function formatHba(
     `${kind} replication ${user} all scram-sha-256`,
     `${kind} postgres ${user} all scram-sha-256`,
     `host replication ${user} all reject`,
+    // Keep a user's rule such as "host all all" from giving these roles more access.
+    `host all ${user} all reject`,
   ];
-  // Keep a user's rule such as "host all all" from giving these roles more access.
-  lines.push(`host all ${user} all reject`);
   if (hba === "open") {
-    lines.push(`local all ${OPERATION_ROLE} peer map=${MAP}`);
-    lines.push(`host all ${OPERATION_ROLE} all reject`);
-    lines.push(`host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`);
-    lines.push(`host all ${LOGIN_CHECK_ROLE} all reject`);
-    for (const { name, rule } of options.hbaRules) {
-      lines.push(...formatRule(name, rule));
-    }
+    lines.push(
+      `local all ${OPERATION_ROLE} peer map=${MAP}`,
+      `host all ${OPERATION_ROLE} all reject`,
+      `host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`,
+      `host all ${LOGIN_CHECK_ROLE} all reject`,
+      ...options.hbaRules.flatMap(formatRule),
+    );
   }
   return `${lines.join("\n")}\n`;
 }
 
-function formatRule(name: string, rule: string): string[] {
+function formatRule({ name, rule }: NamedHbaRule): string[] {
   if (/[\r\n]/.test(rule)) {
     throw new InstanceError(
       "bad_setting",
@@ -84,4 +109,26 @@ export function formatIdent(
     lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
   }
   return `${OWNED_FILE_MARK}\n${lines.join("")}`;
+}
+/**
+ * The user's rules for an open server. A new primary must not wait for validation, so without an accepted set,
+ * unchecked rules are written as they are.
+ */
+export function rulesToOpen(
+  { accepted, fault, wanted }: UserRules,
+): readonly NamedHbaRule[] {
+  if (accepted !== null) return accepted.rules;
+  return fault === null && wanted.rules.every(isOneLine) ? wanted.rules : [];
+}
+
+/** Whether the rule has no line break. */
+export function isOneLine({ rule }: NamedHbaRule): boolean {
+  return !/[\r\n]/.test(rule);
+}
+
+/** PostgreSQL quotes what it refuses of a rule, and a rule can hold the password of a directory service. */
+export function withoutPasswords(why: string): string {
+  return /passw|secret|name=value/i.test(why)
+    ? why.replace(/".*"|(?<=format: ).*/s, "…")
+    : why;
 }

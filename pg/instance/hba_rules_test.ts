@@ -6,9 +6,8 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
-import { checkPostgresConfig } from "./config_check.ts";
-import { rulesToOpen, withoutPasswords } from "./hba_rules.ts";
-import type { UserRules } from "./types.ts";
+import { checkPostgresConfig } from "./checks.ts";
+import { rulesToOpen, type UserRules, withoutPasswords } from "./hba.ts";
 
 const GOOD: NamedHbaRule = {
   name: "all",
@@ -27,7 +26,7 @@ async function rendered(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<{
 }> {
   const made = await kit.make("a", { hbaRules });
   const fault = await settled(made);
-  await made.instance.render({ ...STANDALONE, hba: "open" });
+  await made.instance.files.render({ ...STANDALONE, hba: "open" });
   const text = await Deno.readTextFile(`${made.dataDir}/pgraft_hba.conf`);
   const rules = [GOOD, TLS, BAD].map(({ rule }) => rule);
   return { rules: rules.filter((rule) => text.includes(rule)), fault };
@@ -36,7 +35,7 @@ async function rendered(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<{
 async function settled(
   { instance }: Awaited<ReturnType<InstanceKit["make"]>>,
 ): Promise<{ readonly why: string; readonly isShut: boolean } | null> {
-  return await instance.validateWantedRules();
+  return await instance.files.validateWantedRules();
 }
 
 Deno.test("the last whole set of rules that PostgreSQL accepted counts, over restarts, and no part of another", () =>
@@ -87,11 +86,11 @@ Deno.test("no database is made to which nobody could log in", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
     await assertRejects(
-      () => instance.initialize(),
+      () => instance.founding.initialize(),
       Error,
       "so it is not made: correct the rule",
     );
-    assertEquals(await instance.inspect(), { kind: "empty" });
+    assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
 Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL refuses, without data", () =>

@@ -1,317 +1,666 @@
-import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { present, readTextFileIfExists } from "../../base/mod.ts";
-import { adoptDataDir, adoptStandbyDir } from "./adopt.ts";
-import { streamBackup } from "./backup_source.ts";
 import {
-  cloneDataDir,
-  dropOld,
-  moveDataDirAside,
-  removeData,
-} from "./clone.ts";
+  formatHostPort,
+  type Lsn,
+  parseLsn,
+  present,
+  readProcessStat,
+  readTextFileIfExists,
+  removeIfThere,
+  sendSignal,
+} from "../../base/mod.ts";
+import { streamBackup } from "./backup_stream.ts";
+import { type BadLine, ConfigFiles } from "./config_files.ts";
 import {
-  checkParameters,
-  settingsBelowPrimary,
-  settingsToLower,
-  setUserParameters,
-  viewConfiguration,
-} from "./config_check.ts";
-import { DEFAULT_QUERY_TIMEOUT_MS } from "./connection.ts";
-import { diskFreeBytes } from "./disk.ts";
-import { writeDurably } from "./errors.ts";
-import { startGuard } from "./guard.ts";
-import { checkRules, validateAndSaveHbaRules } from "./hba_rules.ts";
-import { initializeDataDir, installDataDir } from "./initialize.ts";
-import { inspectDataDir } from "./inspect.ts";
+  type ConnectionName,
+  type ConnectionOptions,
+  Connections,
+  type DedicatedConnection,
+  DEFAULT_QUERY_TIMEOUT_MS,
+} from "./connection.ts";
 import {
-  type InstanceContext,
-  prepareInstanceContext,
-} from "./instance_context.ts";
+  DataDir,
+  type InstanceOptions,
+  writeStandbySignal,
+} from "./data_dir.ts";
+import { replaceIfChanged, writeDurably } from "./disk.ts";
+import { hasCode, InstanceError } from "./errors.ts";
+import { Founding } from "./founding.ts";
+import { withoutPasswords } from "./hba.ts";
+import { MemberLogins } from "./logins.ts";
+import { Processes, ServerLog, socketIn } from "./postmaster.ts";
 import {
-  checkLogin,
-  resetLoginCheckRole,
-  setReplicationRoles,
-} from "./logins.ts";
-import { observeServer, viewFromOutside } from "./observe.ts";
-import {
-  findPostmaster,
-  rotateLog,
-  waitForPostmasterExit,
-} from "./postmaster.ts";
-import { runWriteProbe } from "./probe.ts";
-import {
-  commitSynchronously,
-  isCommitWaiting,
-  promoteInstance,
-  promoteWithLowerLimits,
-} from "./promote.ts";
-import { findRulesFault, reloadServer } from "./reload.ts";
-import {
-  fitRetention,
-  keepClosed,
-  renderServerFiles,
-  setPlaceholders,
-} from "./render.ts";
-import { rewind } from "./rewind.ts";
-import {
-  advanceSlots,
-  closeBySignals,
-  dropSlot,
-  endReplayBlockers,
-  endSessions,
-  endWalSenders,
-  reconcileSlots,
-  signalProcess,
-  stopReceiving,
-} from "./sessions.ts";
-import { startAsPrimary, startPostmaster } from "./start.ts";
-import { killOrphans, stopPostmaster } from "./stop.ts";
-import {
-  countDiscardedWal,
-  createFillerHistory,
-  findNewestTimeline,
-  findWalEnd,
-  oldestWalLsn,
-  readTimelineFork,
-  removeFillerHistory,
-  timelineAt,
-} from "./timelines.ts";
-import type {
-  ClientAccess,
-  Instance,
-  InstanceOptions,
-  SlotAccess,
-} from "./types.ts";
-import { putWalFile } from "./wal_reader.ts";
+  CLOCK,
+  holdsWithin,
+  listTitles,
+  pidsIn,
+  pollFor,
+  runCommand,
+  settingFlags,
+  type Timeout,
+  titleOf,
+} from "./processes.ts";
+import { Rejoin } from "./rejoin.ts";
+import { Sessions } from "./sessions.ts";
+import { fixedSettings } from "./settings.ts";
+import { HBA_FAULT, Status } from "./status.ts";
+import { Wal } from "./wal.ts";
 
-/** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
-const FILE = "pgraft_copy";
-const INIT_FORK = "_init";
-/** The page header has a WAL position and a checksum, which differ between equal pages. */
-const PAGE_HEADER_BYTES = 24;
-/** PostgreSQL's SEQ_MAGIC, in the last eight bytes of a sequence's page. */
-const SEQUENCE_MAGIC = 0x1717;
-const MAX_PAGE_BYTES = 32 * 1024;
+const DEFAULT_START_TIMEOUT_MS = 60_000;
+const LAUNCH_TIMEOUT_MS = 10_000;
+const TRY_TIMEOUT_MS = 2_000;
+/** PostgreSQL needs room for one WAL segment to start. */
+const MIN_FREE_BYTES = 16 * 1024 * 1024;
+/** The server reads its files in passes, each of which may find something else wrong with them. */
+const MAX_MENDS = 5;
 
 /**
- * Gives access to one local PostgreSQL. Nothing happens before the first call; an earlier agent's running
- * postmaster is found and adopted as it is.
- *
- * @param options The instance's settings.
- * @returns The instance.
+ * Starts the server in its own session, with init as its parent, and prints its PID. The arguments need no shell
+ * quoting.
  */
-export function createInstance(options: InstanceOptions): Instance {
-  const lost: { listener: () => void } = { listener: () => {} };
-  const context = createPlace(options, () => lost.listener());
-  /** Binds a function to the lazily prepared context. */
-  const at = <A extends unknown[], R>(
-    run: (context: InstanceContext, ...args: A) => R | Promise<R>,
-  ): (...args: A) => Promise<R> =>
-  async (...args) => await run(await context(), ...args);
-  return {
-    inspect: at(inspectDataDir),
-    initialize: at(initializeDataDir),
-    adopt: at(adoptDataDir),
-    adoptStandby: at(adoptStandbyDir),
-    newestTimeline: at(findNewestTimeline),
-    render: at(renderServerFiles),
-    keepClosed: at(keepClosed),
-    start: at(startPostmaster),
-    startAsPrimary: at(startAsPrimary),
-    listFilledUnlogged: at(listFilledUnlogged),
-    stop: at(stopPostmaster),
-    reload: at(reloadServer),
-    postmaster: at(findPostmaster),
-    waitForPostmasterExit,
-    endOrphans: at(killOrphans),
-    isOccupied: at(({ occupants }) => occupants.isAny()),
-    stopReceiving: at(stopReceiving),
-    viewFromOutside: at(viewFromOutside),
-    findWalEnd: at(findWalEnd),
-    putWalFile: at(putWalFile),
-    fitRetention: at(fitRetention),
-    observe: at(observeServer),
-    query: async (text, params = [], how = {}) =>
-      await query(await context(), text, params, how),
-    probe: at(runWriteProbe),
-    barrier: at(commitSynchronously),
-    isCommitWaiting: at(isCommitWaiting),
-    promote: at(promoteInstance),
-    promoteWithLowerLimits: at(promoteWithLowerLimits),
-    settingsToLower: at(settingsToLower),
-    endSessions: at(endSessions),
-    closeBySignals: at(closeBySignals),
-    endReplayBlockers: at(endReplayBlockers),
-    endWalSenders: at(endWalSenders),
-    ...clientAccess(context),
-    configure: at(setUserParameters),
-    checkParameters: at(checkParameters),
-    viewConfiguration: at(viewConfiguration),
-    settingsBelowPrimary: at(settingsBelowPrimary),
-    checkpoint: at(checkpoint),
-    ensureCheckpoint: at(ensureCheckpoint),
-    ...slotAccess(context),
-    setReplicationRoles: at(setReplicationRoles),
-    createFillerHistory: at(createFillerHistory),
-    removeFillerHistory: at(removeFillerHistory),
-    timelineAt: at(timelineAt),
-    history: at(readTimelineFork),
-    clone: at(cloneDataDir),
-    backup: at(streamBackup),
-    install: async (fill) => installDataDir(await context(), fill),
-    dropOld: at(dropOld),
-    rewind: at(rewind),
-    countDiscardedWal: at(countDiscardedWal),
-    moveAside: at(moveDataDirAside),
-    removeData: at(removeData),
-    startGuard: at(startGuard),
-    writeMark: at(writeMark),
-    readMark: at(readMark),
-    rotateLog: at(rotateLog),
-    oldestLog: at(oldestWalLsn),
-    onConnectionLost: (listener) => void (lost.listener = listener),
-    diskFreeBytes: at(diskFreeBytes),
-    socketDir: at(({ socketDirs }) => present(socketDirs[0], "a socket")),
-    setPlaceholders: at(setPlaceholders),
-    open: at((here, how) => here.connections.open(how)),
-    close: at((here) => here.connections.drop()),
-  };
-}
+const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
+const STOP_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
+const ARCHIVER_POLL_MS = 20;
+/** How long an `archive_command` that was running may go on after the shutdown. */
+const COMMAND_GRACE_MS = 250;
+/** If a reload takes longer than this, the files are checked for bad lines. */
+const ASK_AFTER_MS = 100;
+const LOADED =
+  `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`;
 
-function slotAccess(context: () => Promise<InstanceContext>): SlotAccess {
-  return {
-    setSlots: async (wanted) => reconcileSlots(await context(), wanted),
-    advanceSlots: async (positions) => advanceSlots(await context(), positions),
-    dropSlot: async (name) => dropSlot(await context(), name),
-    signalProcess: async (pid, signal) =>
-      signalProcess(await context(), pid, signal),
-  };
-}
-
-function clientAccess(context: () => Promise<InstanceContext>): ClientAccess {
-  return {
-    wantRules: async (rules) => {
-      (await context()).rules.wanted = rules;
-    },
-    validateWantedRules: async () => validateAndSaveHbaRules(await context()),
-    acceptedRules: async () => (await context()).rules.accepted,
-    checkRules: async (rules) => checkRules(await context(), rules),
-    findRulesFault: async (options) => findRulesFault(await context(), options),
-    resetLoginCheckRole: async () => resetLoginCheckRole(await context()),
-    checkLogin: async (password) => checkLogin(await context(), password),
-  };
-}
-
-/** Prepares the context once. After a failure, the next call retries. */
-function createPlace(
-  options: InstanceOptions,
-  onLost: () => void,
-): () => Promise<InstanceContext> {
-  let prepared: Promise<InstanceContext> | null = null;
-  return async () => {
-    prepared ??= prepareInstanceContext(options, onLost);
-    try {
-      return await prepared;
-    } catch (error) {
-      prepared = null;
-      throw error;
-    }
-  };
-}
-
-async function query<T>(
-  context: InstanceContext,
-  text: string,
-  params: readonly unknown[],
-  how: {
-    readonly timeoutMs?: number;
-    readonly connection?: "control" | "probe" | "waits";
-  },
-): Promise<T[]> {
-  return await context.connections.run<T>(
-    how.connection ?? "control",
-    text,
-    params,
-    how.timeoutMs ?? DEFAULT_QUERY_TIMEOUT_MS,
-  );
-}
-
+/** A value that cannot be applied, or needs a restart, does not block other settings. */
+const BAD_LINES = `
+  select sourcefile as file, sourceline as line, error as why, name
+    from pg_catalog.pg_file_settings
+   where error <> 'setting could not be applied'
+     and error not like '%without restarting the server'
+     and sourcefile is not null`;
+/** T24: PostgreSQL's own tools look ten times a second, which is too slow. */
+const PROMOTE_POLL_MS = 2;
+const SYNC_SETTINGS = { synchronous_commit: "on" };
+const SYNC_COMMIT =
+  "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
+const TERMINATE_TIMEOUT_MS = 2_000;
 const ON_OWN_TIMELINE = `
 select from pg_catalog.pg_control_checkpoint()
 where pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0') = pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8)`;
 
-async function ensureCheckpoint(
-  context: InstanceContext,
-  options: { readonly timeoutMs: number },
-): Promise<void> {
-  const found = await query(context, ON_OWN_TIMELINE, [], {});
-  if (found.length === 0) await checkpoint(context, options);
+/** How to stop a server. */
+interface ServerStopOptions {
+  /** When what is left is killed. */
+  readonly timeoutMs?: number;
+  /** Whether the backlog of `archive_command` stays. */
+  readonly skipsArchiver?: boolean;
+  /** Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down. */
+  readonly ends?: readonly number[];
+}
+interface Loaded {
+  readonly loaded: boolean;
+  readonly fault: string | null;
+}
+/** A server that was started and has not answered yet. */
+interface LaunchedServer {
+  readonly pid: number;
+  /** The server log's size at the start. */
+  readonly logBytes: number;
 }
 
-/** On a connection of its own, since it may take minutes. */
-async function checkpoint(
-  context: InstanceContext,
-  options: { readonly timeoutMs: number },
-): Promise<void> {
-  const connection = await context.connections.open(options);
+/**
+ * Gives access to one local PostgreSQL. It makes the run directory and copies the certificates. An earlier agent's
+ * running postmaster is found and adopted as it is.
+ */
+export async function createInstance(
+  options: InstanceOptions,
+): Promise<Instance> {
+  const instance = new Instance(await DataDir.open(options));
+  await instance.files.prepare();
+  return instance;
+}
+
+/** One local PostgreSQL server: its start, stop, reload, promotion and commits. Its parts do the rest. */
+export class Instance {
+  readonly data: DataDir;
+  readonly wal: Wal;
+  readonly processes: Processes;
+  readonly files: ConfigFiles;
+  readonly serverLog: ServerLog;
+  readonly status: Status;
+  readonly sessions: Sessions;
+  readonly logins: MemberLogins;
+  readonly founding: Founding;
+  readonly rejoin: Rejoin;
+  readonly #connections: Connections;
+
+  constructor(data: DataDir) {
+    const { superuser, log } = data.options;
+    this.data = data;
+    this.wal = new Wal(data);
+    this.serverLog = new ServerLog(data);
+    const processes = this.processes = new Processes(data, this.wal);
+    const files = this.files = new ConfigFiles(data);
+    const connections = this.#connections = new Connections({
+      socketPath: processes.socketPath,
+      superuser,
+      dataDir: data.path,
+      log,
+    });
+    this.status = new Status(data, processes, files, connections);
+    this.sessions = new Sessions(data, processes, connections, this.serverLog);
+    this.logins = new MemberLogins(data.options, connections);
+    this.founding = new Founding(data, this.wal, processes, files);
+    this.rejoin = new Rejoin(data, processes, files);
+  }
+
+  /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
+  query<T>(
+    text: string,
+    params: readonly unknown[] = [],
+    { connection = "control", timeoutMs = DEFAULT_QUERY_TIMEOUT_MS }:
+      & Partial<Timeout>
+      & { readonly connection?: ConnectionName } = {},
+  ): Promise<T[]> {
+    return this.#connections.run(connection, text, params, timeoutMs);
+  }
+
+  /** Opens a dedicated connection. The caller must close it. */
+  open(options: ConnectionOptions): Promise<DedicatedConnection> {
+    return this.#connections.open(options);
+  }
+
+  /** Calls `listener` when the server ends a connection, as it does when it goes. */
+  onConnectionLost(listener: () => void): void {
+    this.#connections.onLost = listener;
+  }
+
+  /** Closes the persistent connections. PostgreSQL keeps running. */
+  close(): Promise<void> {
+    return this.#connections.drop();
+  }
+
+  /** Streams a base backup for another node's clone. Cancelling the stream aborts it. */
+  backup(): ReadableStream<Uint8Array<ArrayBuffer>> {
+    return streamBackup(this.data, this.#connections);
+  }
+
+  /** Starts the server as a standby (R25), and resolves when it answers. */
+  async start(
+    { timeoutMs = DEFAULT_START_TIMEOUT_MS }: Partial<Timeout> = {},
+  ): Promise<void> {
+    for (let mends = 0;; mends++) {
+      const logBytes = await this.#prepareStart();
+      await writeStandbySignal(this.data.path);
+      const pid = await this.#launch(fixedSettings(await this.files.given()));
+      try {
+        return await this.#untilAnswered({ pid, logBytes }, timeoutMs);
+      } catch (error) {
+        if (!hasCode(error, "start_failed") || mends === MAX_MENDS) throw error;
+        const bad = await this.files.findUnreadableLines();
+        if (bad.length === 0) throw error;
+        await this.files.disableBadLines(bad);
+      }
+    }
+  }
+
+  /**
+   * Starts a server that has shut down cleanly as a primary, without recovery, and resolves when it answers (R42). Only
+   * a standby must match the limits in pg_control, so this start also lowers them (T30).
+   */
+  async startAsPrimary({ timeoutMs }: Timeout): Promise<void> {
+    const { data, files } = this;
+    if ((await data.control())?.controlState !== "shut down") {
+      throw new InstanceError(
+        "not_stopped",
+        `PostgreSQL in "${data.path}" has not shut down cleanly, so it starts only as a standby`,
+      );
+    }
+    const logBytes = await this.#prepareStart();
+    try {
+      await removeIfThere(data.file("standby.signal"));
+      await this.#untilAnswered({
+        pid: await this.#launch(files.loweredSettings),
+        logBytes,
+      }, timeoutMs);
+    } finally {
+      await writeStandbySignal(data.path);
+    }
+    await files.writeParameters();
+  }
+
+  /** Returns the size of the server's log. */
+  async #prepareStart(): Promise<number> {
+    const { data, processes } = this;
+    const state = await data.inspect();
+    if (state.kind !== "present") {
+      throw new InstanceError(
+        "unreadable_data",
+        state.kind === "empty"
+          ? `"${data.path}" is empty: initialize or clone it first`
+          : state.reason,
+      );
+    }
+    const postmaster = await processes.postmaster();
+    if (postmaster) {
+      throw new InstanceError(
+        "already_running",
+        `PostgreSQL already runs in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
+      );
+    }
+    const left = pidsIn(data.path);
+    if (left.length > 0) {
+      throw new InstanceError(
+        "not_stopped",
+        `Processes ${
+          left.join(", ")
+        } of a former server are left in "${data.path}": stop the instance first`,
+      );
+    }
+    await processes.removeStaleFiles();
+    await this.files.writeClosed();
+    await this.wal.removeFillerHistory();
+    await removeIfThere(data.file("promote"));
+    await this.close();
+    return await this.serverLog.open();
+  }
+
+  /** Returns the postmaster's pid. The settings are on the command line, where ALTER SYSTEM cannot override them (R27). */
+  async #launch(
+    settings: ReadonlyMap<string, string | number>,
+  ): Promise<number> {
+    const { path, socketDirs, options: { binaries, listen, clusterName } } =
+      this.data;
+    const own = {
+      hba_file: this.files.hbaFile,
+      ident_file: this.files.identFile,
+      listen_addresses: listen.host,
+      port: listen.port,
+      unix_socket_directories: socketDirs.map((dir) => `"${dir}"`).join(", "),
+      cluster_name: clusterName,
+    };
+    const { stdout } = await runCommand("/bin/sh", [
+      "-c",
+      LAUNCH_SCRIPT,
+      "sh",
+      this.serverLog.path,
+      join(binaries.dir, "postgres"),
+      "-D",
+      path,
+      ...settingFlags([...settings, ...Object.entries(own)]),
+    ], { timeoutMs: LAUNCH_TIMEOUT_MS });
+    return parseInt(stdout, 10);
+  }
+
+  async #untilAnswered(
+    { pid, logBytes }: LaunchedServer,
+    timeoutMs: number,
+  ): Promise<void> {
+    const { data, serverLog } = this;
+    const answer = await pollFor(timeoutMs, () => this.#tryOnce(pid));
+    if (answer === "ready") return;
+    const tail = await serverLog.tail(logBytes);
+    if (answer === null) {
+      throw new InstanceError(
+        "timeout",
+        `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
+      );
+    }
+    // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into it.
+    if (await isPortTaken(data)) {
+      throw new InstanceError(
+        "port_taken",
+        `Port ${
+          formatHostPort(data.options.listen)
+        } is taken by another process: stop that one, or let PostgreSQL listen elsewhere`,
+      );
+    }
+    if ((await data.diskFreeBytes() ?? Infinity) < MIN_FREE_BYTES) {
+      throw new InstanceError(
+        "disk_full",
+        `PostgreSQL did not start in "${data.path}", no space is left on the disk: free some`,
+      );
+    }
+    throw new InstanceError(
+      "start_failed",
+      `PostgreSQL did not start in "${data.path}"; its log "${serverLog.path}" ends with: ${tail}`,
+    );
+  }
+
+  async #tryOnce(pid: number): Promise<"ready" | "ended" | null> {
+    const stat = readProcessStat(pid);
+    if (stat === null || stat.state === "Z") return "ended";
+    if (await this.processes.status(pid) !== "ready") return null;
+    try {
+      await this.query("select 1", [], { timeoutMs: TRY_TIMEOUT_MS });
+      return "ready";
+    } catch (error) {
+      if (hasCode(error, "locked")) return "ready";
+      // The server may still be starting. Waiting does not resolve other errors of the statement.
+      if (
+        error instanceof InstanceError &&
+        (error.code !== "query_failed" || error.sqlState?.startsWith("57P"))
+      ) return null;
+      throw error;
+    }
+  }
+
+  /**
+   * Stops the server, and resolves when no process has its working directory in the data directory (R23).
+   * The postmaster gets SIGINT or SIGQUIT, a backend never SIGINT (R26); what is left at the deadline is killed.
+   */
+  async stop(
+    mode: "fast" | "immediate",
+    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [] }:
+      ServerStopOptions = {},
+  ): Promise<void> {
+    const { data, processes } = this;
+    const postmaster = await processes.postmaster();
+    // Without a postmaster, what is left can only end by itself or be killed. A stopped process reacts only to SIGKILL.
+    const isAsked = postmaster !== null &&
+      !/^[Tt]$/.test(readProcessStat(postmaster.pid)?.state ?? "");
+    const archiver = isAsked && mode === "fast" && skipsArchiver
+      ? suspendArchiver(data)
+      : null;
+    if (isAsked) {
+      sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
+    }
+    for (const pid of ends) processes.signal(pid, "SIGTERM");
+    if (archiver !== null) {
+      await endSuspendedArchiver(data, archiver, timeoutMs);
+    }
+    if (
+      !isAsked || !await holdsWithin(timeoutMs, () => !processes.isOccupied())
+    ) await processes.killAll();
+    await processes.removeStaleFiles();
+    await this.close();
+  }
+
+  /**
+   * Reloads, and resolves when new sessions use the new files; at once with `settle: false`. The signal alone proves
+   * nothing, because the postmaster may be slow to act (R22). Throws if the pg_hba rules are invalid. They do not block
+   * settings, so with `of: "settings"` the error is returned instead.
+   */
+  async reload(
+    { timeoutMs = DEFAULT_QUERY_TIMEOUT_MS, settle = true, of }:
+      & Partial<Timeout>
+      & { readonly settle?: boolean; readonly of?: "settings" } = {},
+  ): Promise<string | null> {
+    const pid = await this.processes.requirePid();
+    const signal = (): void => sendSignal(pid, "SIGHUP");
+    if (!settle) {
+      signal();
+      return null;
+    }
+    const limit = { timeoutMs };
+    // The new files may be what releases the lock that this query waits for, so the signal goes out in any case.
+    const [before] = await this.query<{ now: string }>(
+      "select pg_catalog.clock_timestamp()::pg_catalog.text as now",
+      [],
+      limit,
+    ).finally(signal);
+    const { now: since } = present(before, "answer");
+    const atMs = CLOCK.nowMs();
+    // The postmaster acts on a signal before it takes a later connection. So once it has answered one, it has reloaded
+    // and signalled its children, and an open session shows whether the files were valid. A new session costs far more.
+    const [first] = await this.processes.ping(timeoutMs) === "answered"
+      ? await this.query<Loaded>(LOADED, [since], limit)
+      : [];
+    // A new session has what the postmaster had loaded when it was forked.
+    const after = first?.loaded
+      ? first
+      : await pollFor(timeoutMs, () =>
+        this.#connections.session(limit, async (run) => {
+          const [seen] = await run<Loaded>(LOADED, since);
+          if (seen?.loaded) {
+            return seen;
+          }
+          if (CLOCK.nowMs() - atMs < ASK_AFTER_MS) {
+            return null;
+          }
+          const bad = await run<BadLine>(BAD_LINES);
+          await this.files.disableBadLines(bad);
+          if (bad.length > 0) {
+            signal();
+          }
+          return null;
+        }));
+    if (after === null) {
+      throw new InstanceError(
+        "timeout",
+        `PostgreSQL did not read its files again within ${timeoutMs} ms: see "${this.serverLog.path}" for an error in them`,
+      );
+    }
+    if (after.fault === null) return null;
+    const fault =
+      `PostgreSQL keeps its former pg_hba rules, since the new ones are wrong at ${
+        withoutPasswords(after.fault)
+      }: correct the rule`;
+    if (of === "settings") return fault;
+    throw new InstanceError("bad_setting", fault);
+  }
+
+  /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
+  async keepClosed(): Promise<void> {
+    // Certificates are renewed, and must be read again.
+    const isRenewed = await this.files.writeTls();
+    const isChanged = await this.files.writeClosedStandby();
+    if (await this.processes.postmaster() && (isRenewed || isChanged)) {
+      await this.reload({ settle: false });
+    }
+  }
+
+  /** Fits the WAL that slots may keep to the disk, and to the lag of the standbys that commits depend on (R41). */
+  async fitRetention(neededBytes: number): Promise<void> {
+    if (
+      await this.files.measureRetention(neededBytes) &&
+      await this.files.writeParameters()
+    ) await this.reload({ settle: false });
+  }
+
+  /**
+   * R19: promotes, and resolves when the server takes writes and `meanwhile` is done. It uses a file and a signal,
+   * because only the promotion releases the locks of the old primary's transactions (R37).
+   */
+  async promote(
+    { timeoutMs, meanwhile }: Timeout & {
+      readonly meanwhile?: () => Promise<void>;
+    },
+  ): Promise<void> {
+    const pid = await this.processes.requirePid();
+    if (!await this.#isPromoted()) {
+      await replaceIfChanged(this.data.file("promote"), "");
+      sendSignal(pid, "SIGUSR1");
+    }
+    await Promise.all([this.#untilPromoted(timeoutMs), meanwhile?.()]);
+  }
+
+  async #isPromoted(): Promise<boolean> {
+    return (await this.data.control())?.controlState === "in production";
+  }
+
+  /** Resolves when the server takes writes; R25 holds again from then on. */
+  async #untilPromoted(timeoutMs: number): Promise<void> {
+    const isPrimary = await holdsWithin(timeoutMs, async () => {
+      await this.processes.requirePid();
+      return await this.#isPromoted();
+    }, PROMOTE_POLL_MS);
+    if (!isPrimary) {
+      throw new InstanceError(
+        "timeout",
+        `PostgreSQL in "${this.data.path}" was not promoted within ${timeoutMs} ms: see "${this.serverLog.path}"`,
+      );
+    }
+    await writeStandbySignal(this.data.path);
+  }
+
+  /**
+   * Promotes with limits below those in pg_control (T30). PostgreSQL checks them only for hot standby, so this start
+   * turns that off. The new WAL carries the lower values, which standbys may then use too. The files keep the old
+   * values until the end, so a start after a crash still works.
+   */
+  async promoteWithLowerLimits(
+    { timeline, timeoutMs }: Timeout & { readonly timeline: number },
+  ): Promise<void> {
+    await this.stop("fast");
+    const settings = this.files.loweredSettings.set("hot_standby", "off");
+    const logBytes = await this.#prepareStart();
+    await writeStandbySignal(this.data.path);
+    const pid = await this.#launch(settings);
+    // The postmaster accepts a promotion only once recovery has begun. The next wait detects an early exit.
+    await holdsWithin(
+      timeoutMs,
+      async () =>
+        readProcessStat(pid) === null ||
+        await this.processes.status(pid) === "standby",
+    );
+    // Create the fillers after the start, which cannot get past them (R17).
+    await this.wal.createFillerHistory(timeline);
+    await writeDurably(this.data.file("promote"), "");
+    sendSignal(pid, "SIGUSR1");
+    await this.#untilAnswered({ pid, logBytes }, timeoutMs);
+    await this.#untilPromoted(timeoutMs);
+    await this.files.writeParameters();
+  }
+
+  /** R20: commits synchronously; resolves when standbys have confirmed, rejects at the deadline. It connects before it awaits `after`. */
+  barrier(
+    { timeoutMs, after }: Timeout & {
+      readonly after?: Promise<void> | undefined;
+    },
+  ): Promise<{ readonly lsn: Lsn }> {
+    return this.#connections.session(
+      { timeoutMs, settings: SYNC_SETTINGS },
+      async (run, pid) => {
+        try {
+          await after;
+          await run(SYNC_COMMIT);
+          // The message's LSN precedes its commit record, so use the flush LSN.
+          const [row] = await run<{ lsn: string }>(
+            "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn",
+          );
+          return {
+            lsn: present(parseLsn(row?.lsn ?? ""), "position of the barrier"),
+          };
+        } catch (error) {
+          await this.#terminate(pid);
+          throw error;
+        }
+      },
+    );
+  }
+
+  /** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). */
+  async isCommitWaiting({ timeoutMs }: Timeout): Promise<boolean> {
+    const connection = await this.open({ timeoutMs, settings: SYNC_SETTINGS });
+    let isOver = false;
+    const commit = connection.run(SYNC_COMMIT, [], timeoutMs).catch(() => {})
+      .finally(() => isOver = true);
+    try {
+      return await pollFor(timeoutMs, async () => {
+        const [row] = await this.#connections.run<{ waits: boolean }>(
+          "work",
+          "select wait_event is not distinct from 'SyncRep' as waits from pg_catalog.pg_stat_activity where pid = $1::int",
+          [connection.pid],
+          timeoutMs,
+        );
+        if (row?.waits) return true;
+        return isOver ? false : null;
+      }) ?? false;
+    } finally {
+      await this.#terminate(connection.pid);
+      await connection.end();
+      await commit;
+    }
+  }
+
+  /**
+   * Ends a waiting commit by SIGTERM, because a wait cancelled by SIGINT reports success (R26, T1). A failure is only
+   * logged: the commit's result is no longer needed.
+   */
+  async #terminate(pid: number): Promise<void> {
+    await this.#connections.run(
+      "work",
+      "select pg_catalog.pg_terminate_backend($1::int)",
+      [pid],
+      TERMINATE_TIMEOUT_MS,
+    ).catch((error) =>
+      this.data.options.log(
+        "warning",
+        "A waiting commit of pgraft's own could not be ended",
+        { pid, error },
+      )
+    );
+  }
+
+  /** Runs on a connection of its own, since it may take minutes. */
+  async checkpoint(limit: Timeout): Promise<void> {
+    await this.#connections.session(limit, (run) => run("checkpoint"));
+  }
+
+  /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */
+  async ensureCheckpoint(limit: Timeout): Promise<void> {
+    if ((await this.query(ON_OWN_TIMELINE)).length === 0) {
+      await this.checkpoint(limit);
+    }
+  }
+}
+
+/** Whether somebody else listens where the server would, or has locked its socket. */
+async function isPortTaken(data: DataDir): Promise<boolean> {
+  const { host: hostname, port } = data.options.listen;
+  for (const directory of data.socketDirs) {
+    const lock = await readTextFileIfExists(
+      `${socketIn(directory, port)}.lock`,
+    );
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) {
+      return true;
+    }
+  }
   try {
-    await connection.run("checkpoint", [], options.timeoutMs);
-  } finally {
-    await connection.end();
+    Deno.listen({ hostname, port }).close();
+    return false;
+  } catch (error) {
+    return error instanceof Deno.errors.AddrInUse;
   }
 }
-
-/** Writes which copy the data directory is (R3, R4). */
-async function writeMark(
-  context: InstanceContext,
-  mark: string,
-): Promise<void> {
-  const path = join(context.dataDir, FILE);
-  await writeDurably(path, `${mark}\n`);
-}
-
-/** Reads the data directory's copy mark; null if there is none. */
-async function readMark(
-  context: InstanceContext,
-): Promise<string | null> {
-  const text = await readTextFileIfExists(join(context.dataDir, FILE));
-  return text === null ? null : text.trim();
-}
-
-async function children(directory: string): Promise<string[]> {
-  const names = await readdir(directory).catch((error) =>
-    error.code === "ENOTDIR" ? [] : Promise.reject(error)
+function pidsTitled(
+  { path, options }: DataDir,
+  kind: string,
+): number[] {
+  return pidsIn(path).filter((pid) =>
+    titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`)
   );
-  return names.map((name) => join(directory, name));
 }
 
-/** Recovery copies the init fork over a relation. A table's is empty, and an index has content only with its table. */
-async function isFilled(path: string): Promise<boolean> {
-  const { size } = await Deno.stat(path + INIT_FORK);
-  if (size === 0) return (await Deno.stat(path)).size > 0;
-  if (size > MAX_PAGE_BYTES) return false;
-  const empty = await Deno.readFile(path + INIT_FORK);
-  const magic = new DataView(empty.buffer).getUint32(size - 8, true);
-  if (magic !== SEQUENCE_MAGIC) return false;
-  const page = await Deno.readFile(path);
-  // A promotion may leave a page of zeros.
-  return page.some((byte) => byte !== 0) &&
-    page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
+/** Keeps PostgreSQL's archiver from starting another command. Returns its process; null if there is none. */
+function suspendArchiver(data: DataDir): number | null {
+  // A client's title has its address, and its role may be named "archiver".
+  const pid =
+    pidsTitled(data, "archiver").find((one) => !/[([]/.test(titleOf(one))) ??
+      null;
+  if (pid !== null) sendSignal(pid, "SIGSTOP");
+  return pid;
 }
 
-/** Lists the unlogged tables and sequences of a stopped server that a start in recovery would reset. */
-async function listFilledUnlogged(
-  { dataDir }: InstanceContext,
-): Promise<string[]> {
-  const below = async (paths: string[]): Promise<string[]> =>
-    (await Promise.all(paths.map(children))).flat();
-  const tablespaces = await below(await children(join(dataDir, "pg_tblspc")));
-  const databases = await below([join(dataDir, "base"), ...tablespaces]);
-  const filled: string[] = [];
-  for (const file of await below(databases)) {
-    if (!file.endsWith(INIT_FORK)) continue;
-    const path = file.slice(0, -INIT_FORK.length);
-    if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
-  }
-  return filled;
+/** Kills a suspended archiver once the shutdown checkpoint is written and sent. The postmaster would wait for it. */
+async function endSuspendedArchiver(
+  data: DataDir,
+  pid: number,
+  timeoutMs: number,
+): Promise<void> {
+  await holdsWithin(timeoutMs, async () => {
+    const isDown = (await data.control().catch(() => null))?.controlState
+      .startsWith("shut down");
+    const hasCrashed = pidsTitled(data, "checkpointer").length === 0;
+    return (isDown || hasCrashed) && pidsTitled(data, "walsender").length === 0;
+  }, ARCHIVER_POLL_MS);
+  // Any other title is that of a command.
+  await holdsWithin(
+    COMMAND_GRACE_MS,
+    () =>
+      listTitles(data.path).every(({ title }) =>
+        /^postgres: |^\S*postgres -D /.test(title)
+      ),
+    ARCHIVER_POLL_MS,
+  );
+  // It leads a process group with its command.
+  if (pidsIn(data.path).includes(pid)) sendSignal(-pid, "SIGKILL");
 }

@@ -23,9 +23,9 @@ const LIMIT = { timeoutMs: LIMIT_MS };
 Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
-    assertEquals(await instance.inspect(), { kind: "empty" });
-    const { systemId } = await instance.initialize({});
-    const state = await instance.inspect();
+    assertEquals(await instance.data.inspect(), { kind: "empty" });
+    const { systemId } = await instance.founding.initialize({});
+    const state = await instance.data.inspect();
     assert(state.kind === "present");
     assertEquals([state.systemId, state.controlState, state.timeline], [
       systemId,
@@ -35,9 +35,9 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
     assert(state.hasChecksums);
     assertEquals(((await Deno.stat(dataDir)).mode ?? 0) & 0o777, 0o700);
     await Deno.stat(join(dataDir, "standby.signal"));
-    await instance.render(STANDALONE);
+    await instance.files.render(STANDALONE);
     await instance.start();
-    const view = await instance.observe(LIMIT);
+    const view = await instance.status.observe(LIMIT);
     assertEquals([view.inRecovery, view.systemId, view.sessions], [
       true,
       systemId,
@@ -45,20 +45,20 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
     ]);
     assertEquals(view.drift, []);
     await instance.stop("fast");
-    assertEquals(await instance.isOccupied(), false);
-    assertEquals(await instance.postmaster(), null);
+    assertEquals(instance.processes.isOccupied(), false);
+    assertEquals(await instance.processes.postmaster(), null);
   }));
 
 Deno.test("promote() takes the timeline that fillers leave, and leaves a standby's directory (R17, R25)", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
-    await instance.render(STANDALONE);
+    await instance.files.render(STANDALONE);
     await instance.start();
-    await instance.createFillerHistory(7);
+    await instance.wal.createFillerHistory(7);
     await instance.promote(LIMIT);
-    assertEquals((await instance.observe(LIMIT)).timeline, 7);
-    assertEquals((await instance.history(7))?.parent, 1);
-    assertEquals(await instance.history(6), null);
+    assertEquals((await instance.status.observe(LIMIT)).timeline, 7);
+    assertEquals((await instance.wal.history(7))?.parent, 1);
+    assertEquals(await instance.wal.history(6), null);
     await Deno.stat(join(dataDir, "standby.signal"));
   }));
 
@@ -68,13 +68,13 @@ Deno.test("promote() takes a standby whose replay was paused through all that it
     const b = await kit.standby("b", a);
     await b.instance.query("select pg_wal_replay_pause()");
     await untilInstance("replay is paused", async () => {
-      const view = await b.instance.observe(LIMIT);
+      const view = await b.instance.status.observe(LIMIT);
       return view.replayPaused;
     });
     await writeRow(a, 1);
-    const { flushLsn } = await a.instance.observe(LIMIT);
+    const { flushLsn } = await a.instance.status.observe(LIMIT);
     await untilInstance("b has it on disk", async () => {
-      const view = await b.instance.observe(LIMIT);
+      const view = await b.instance.status.observe(LIMIT);
       return (view.receiveLsn ?? 0) >= (flushLsn ?? Infinity);
     });
     await a.instance.stop("immediate");
@@ -87,28 +87,29 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     const c = await kit.standby("c", a);
-    await b.instance.setSlots(["pgraft_c"]);
+    await b.instance.sessions.setSlots(["pgraft_c"]);
     await a.instance.stop("fast");
-    await b.instance.createFillerHistory(9);
+    await b.instance.wal.createFillerHistory(9);
     await b.instance.promote(LIMIT);
-    await c.instance.render(following(b, "c"));
+    await c.instance.files.render(following(b, "c"));
     await c.instance.reload();
     await writeRow(b, 1);
     await untilInstance("c has the row", () => hasReplayedAll(c, b));
-    const before = (await c.instance.observe(LIMIT)).replayLsn ?? Infinity;
+    const before = (await c.instance.status.observe(LIMIT)).replayLsn ??
+      Infinity;
     await c.instance.stop("immediate");
-    await c.instance.render(STANDALONE);
+    await c.instance.files.render(STANDALONE);
     await c.instance.start();
-    const view = await c.instance.observe(LIMIT);
+    const view = await c.instance.status.observe(LIMIT);
     assert((view.replayLsn ?? 0) >= before);
     assertEquals(await readRows(c), [1]);
-    assertEquals(await c.instance.timelineAt(view.replayLsn ?? 0), 9);
-    const branch = await c.instance.history(9);
-    assertEquals(await a.instance.timelineAt(branch?.switchLsn ?? 0), 2);
-    assertEquals(await a.instance.timelineAt(2 ** 50), null);
-    await c.instance.createFillerHistory(20);
+    assertEquals(await c.instance.wal.timelineAt(view.replayLsn ?? 0), 9);
+    const branch = await c.instance.wal.history(9);
+    assertEquals(await a.instance.wal.timelineAt(branch?.switchLsn ?? 0), 2);
+    assertEquals(await a.instance.wal.timelineAt(2 ** 50), null);
+    await c.instance.wal.createFillerHistory(20);
     await c.instance.promote(LIMIT);
-    assertEquals((await c.instance.history(20))?.parent, 9);
+    assertEquals((await c.instance.wal.history(20))?.parent, 9);
   }));
 
 /** Looks at the history files that were not seen before, each as soon as it can be. */
@@ -134,7 +135,7 @@ Deno.test("a server that looks for newer timelines may open each filler from the
     let isOver = false;
     const lay = async (): Promise<void> => {
       try {
-        await instance.createFillerHistory(200);
+        await instance.wal.createFillerHistory(200);
       } finally {
         isOver = true;
       }
@@ -161,12 +162,12 @@ Deno.test("clone() makes a standby that streams", () =>
     const b = await kit.standby("b", a);
     await untilInstance("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await readRows(b), [1]);
-    const view = await a.instance.observe(LIMIT);
+    const view = await a.instance.status.observe(LIMIT);
     assertEquals(view.replication.map(({ name, state }) => [name, state]), [[
       "b",
       "streaming",
     ]]);
-    const receiver = (await b.instance.observe(LIMIT)).receiver;
+    const receiver = (await b.instance.status.observe(LIMIT)).receiver;
     assertEquals([receiver?.senderPort, receiver?.receivedTli], [a.port, 2]);
   }));
 
@@ -174,13 +175,13 @@ Deno.test("a standby without upstream lets go of its walreceiver and waits (R12,
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
-    await b.instance.render(STANDALONE);
+    await b.instance.files.render(STANDALONE);
     await b.instance.reload();
     await untilInstance("the walreceiver is gone", async () => {
-      const view = await b.instance.observe(LIMIT);
+      const view = await b.instance.status.observe(LIMIT);
       return view.receiver === null && view.startupWaits;
     });
-    await b.instance.render(following(a, "b"));
+    await b.instance.files.render(following(a, "b"));
     await b.instance.reload();
     await untilInstance("b streams again", () => isStreaming(b));
   }));
@@ -224,10 +225,10 @@ Deno.test("a closed instance refuses clients and admits replication (R22)", () =
     await a.instance.query("create role app login");
     assertEquals(await isLetIn(a), false);
     await kit.standby("b", a);
-    await a.instance.render(OPEN);
+    await a.instance.files.render(OPEN);
     await a.instance.reload();
     assertEquals(await isLetIn(a), true);
-    await a.instance.render(STANDALONE);
+    await a.instance.files.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await isLetIn(a), false);
   }));
@@ -236,7 +237,7 @@ Deno.test("endSessions() ends clients and leaves walsenders and ours (R22)", () 
   withKit(async (kit) => {
     const a = await kit.primary("a", RULES);
     await a.instance.query("create role app login");
-    await a.instance.render(OPEN);
+    await a.instance.files.render(OPEN);
     await a.instance.reload();
     await kit.standby("b", a);
     const sql = clientOf(a);
@@ -245,20 +246,20 @@ Deno.test("endSessions() ends clients and leaves walsenders and ours (R22)", () 
     const busy = sql`select pg_sleep(1000)`.catch((error) => error.code);
     await untilInstance(
       "the client is seen",
-      async () => (await a.instance.observe(LIMIT)).sessions === 1,
+      async () => (await a.instance.status.observe(LIMIT)).sessions === 1,
     );
-    await a.instance.render(STANDALONE);
+    await a.instance.files.render(STANDALONE);
     await a.instance.reload();
-    assertEquals(await a.instance.endSessions(LIMIT), 0);
+    assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
     assert(["57P01", "CONNECTION_CLOSED"].includes(await busy));
-    const view = await a.instance.observe(LIMIT);
+    const view = await a.instance.status.observe(LIMIT);
     assertEquals([view.sessions, view.replication.length], [0, 1]);
   }));
 
 Deno.test("endSessions() ends who came before and has not yet said who it is (R22)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", RULES);
-    await a.instance.render(OPEN);
+    await a.instance.files.render(OPEN);
     await a.instance.reload();
     const connection = await Deno.connect({
       hostname: "127.0.0.1",
@@ -269,9 +270,9 @@ Deno.test("endSessions() ends who came before and has not yet said who it is (R2
       "the server has a process for it",
       async () => await newcomers(a) === 1,
     );
-    await a.instance.render(STANDALONE);
+    await a.instance.files.render(STANDALONE);
     await a.instance.reload();
-    assertEquals(await a.instance.endSessions(LIMIT), 0);
+    assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
     assertEquals(await newcomers(a), 0);
   }));
 
@@ -287,7 +288,7 @@ Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a comm
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     assertEquals(await a.instance.isCommitWaiting(LIMIT), false);
-    await a.instance.render({
+    await a.instance.files.render({
       ...STANDALONE,
       synchronousStandbyNames: ABSENT_STANDBY,
     });
@@ -297,7 +298,7 @@ Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a comm
       () => a.instance.isCommitWaiting(LIMIT),
     );
     // R9: the probe waits for nobody.
-    assertEquals((await a.instance.probe(LIMIT)).kind, "ok");
+    assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
     const late = await assertRejects(
       () => a.instance.barrier({ timeoutMs: 200 }),
       InstanceError,
@@ -305,15 +306,15 @@ Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a comm
     assertEquals(late.code, "timeout");
     await untilInstance(
       "nobody waits any more",
-      async () => (await a.instance.observe(LIMIT)).syncWaiters === 0,
+      async () => (await a.instance.status.observe(LIMIT)).syncWaiters === 0,
     );
-    await a.instance.render({
+    await a.instance.files.render({
       ...STANDALONE,
       synchronousStandbyNames: "ANY 1 (b)",
     });
     await a.instance.reload();
     const { lsn } = await a.instance.barrier(LIMIT);
-    const view = await a.instance.observe(LIMIT);
+    const view = await a.instance.status.observe(LIMIT);
     assert((view.replication[0]?.flushLsn ?? 0) >= lsn);
     assert(await isStreaming(b));
   }));
@@ -323,7 +324,7 @@ async function busyBackend(
   made: TestInstance,
 ): Promise<number> {
   await made.instance.query("create role app login superuser");
-  await made.instance.render(OPEN);
+  await made.instance.files.render(OPEN);
   await made.instance.reload();
   const sql = clientOf(made);
   kit.defer(() => sql.end({ timeout: 1 }));
@@ -343,17 +344,17 @@ async function busyBackend(
 Deno.test("an agent that comes back adopts the postmaster that runs", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
-    const before = await a.instance.postmaster();
+    const before = await a.instance.processes.postmaster();
     await a.instance.close();
     const { instance } = await kit.make("a", {
       listen: a.options.listen,
     });
-    assertEquals(await instance.postmaster(), before);
-    await instance.render(STANDALONE);
-    assertEquals((await instance.probe(LIMIT)).kind, "ok");
-    assertEquals((await instance.observe(LIMIT)).drift, []);
+    assertEquals(await instance.processes.postmaster(), before);
+    await instance.files.render(STANDALONE);
+    assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
+    assertEquals((await instance.status.observe(LIMIT)).drift, []);
     await instance.stop("fast");
-    assertEquals(await a.instance.postmaster(), null);
+    assertEquals(await a.instance.processes.postmaster(), null);
   }));
 
 Deno.test("ensureCheckpoint() makes one after a promotion, and no other (T17)", () =>
@@ -367,7 +368,7 @@ Deno.test("ensureCheckpoint() makes one after a promotion, and no other (T17)", 
       );
     await instance.ensureCheckpoint(LIMIT);
     const made = await last();
-    const { timeline } = await instance.observe(LIMIT);
+    const { timeline } = await instance.status.observe(LIMIT);
     assertEquals(made.map((each) => each.timeline), [timeline]);
     await instance.query("select txid_current()");
     await instance.ensureCheckpoint(LIMIT);
@@ -378,7 +379,7 @@ Deno.test("stop() ends a backend that outlives its postmaster (R23)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", RULES);
     const backend = await busyBackend(kit, a);
-    const postmaster = await a.instance.postmaster();
+    const postmaster = await a.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGKILL");
     await untilInstance("only the backend is left", () => {
@@ -390,21 +391,24 @@ Deno.test("stop() ends a backend that outlives its postmaster (R23)", () =>
       InstanceError,
     );
     assertEquals(refused.code, "not_stopped");
-    assertEquals((await a.instance.probe(LIMIT)).kind, "gone");
+    assertEquals((await a.instance.status.probe(LIMIT)).kind, "gone");
     await a.instance.stop("immediate");
-    assertEquals(await a.instance.isOccupied(), false);
+    assertEquals(a.instance.processes.isOccupied(), false);
     await a.instance.start();
-    assert((await a.instance.observe(LIMIT)).inRecovery);
+    assert((await a.instance.status.observe(LIMIT)).inRecovery);
   }));
 
 Deno.test("probe() says hung of a frozen postmaster, and stop() ends it (R9, R23)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
-    assertEquals((await a.instance.probe(LIMIT)).kind, "ok");
-    const postmaster = await a.instance.postmaster();
+    assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
+    const postmaster = await a.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
-    assertEquals((await a.instance.probe({ timeoutMs: 500 })).kind, "hung");
+    assertEquals(
+      (await a.instance.status.probe({ timeoutMs: 500 })).kind,
+      "hung",
+    );
     await a.instance.stop("immediate");
-    assertEquals(await a.instance.isOccupied(), false);
+    assertEquals(a.instance.processes.isOccupied(), false);
   }));

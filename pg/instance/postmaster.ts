@@ -2,14 +2,30 @@ import { join } from "node:path";
 import {
   cwdOf,
   messageOf,
+  nullIfMissing,
   pathExists,
   readProcessStat,
   readTextFileIfExists,
   removeIfThere,
+  sendSignal,
+  withNormalPriority,
+  writeAll,
 } from "../../base/mod.ts";
+import { encodeSslRequest } from "../protocol/mod.ts";
+import type { DataDir, InstanceOptions } from "./data_dir.ts";
+import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import type { InstanceContext } from "./instance_context.ts";
-import type { Postmaster } from "./types.ts";
+import {
+  childEnvironment,
+  feed,
+  holdsWithin,
+  KILL_TIMEOUT_MS,
+  lastLines,
+  Occupants,
+  pidsIn,
+  settleWithin,
+} from "./processes.ts";
+import type { Wal } from "./wal.ts";
 
 /** The index of the status line in postmaster.pid. */
 const STATUS_LINE = 7;
@@ -18,143 +34,323 @@ const MAX_LOG_BYTES = 16 * 1024 * 1024;
 /** The default number of log files, including the current one. */
 const LOG_FILES = 5;
 const CHUNK_BYTES = 64 * 1024;
+const READY_TIMEOUT_MS = 5_000;
+const STEP_MS = 100;
+/** How long PostgreSQL may take to stop by itself before it is killed. */
+const STOP_STEPS = 20;
 
-function pidFile(context: InstanceContext): string {
-  return join(context.dataDir, "postmaster.pid");
-}
-
-/**
- * Finds the data directory's postmaster, even if pgraft did not start it. The result is cached while that process
- * lives.
- */
-export async function findPostmaster(
-  context: InstanceContext,
-): Promise<Postmaster | null> {
-  const { last } = context.postmaster;
-  if (last !== null && isStill(context, last)) return last;
-  context.postmaster.last = null;
-  const text = await readTextFileIfExists(pidFile(context));
-  const [first = "", , , port = "", socketDir = ""] = (text ?? "").split("\n");
-  // A minus stands before the pid of a server in single-user mode.
-  const pid = parseInt(first, 10);
-  if (!(pid > 0) || cwdOf(pid) !== context.dataDir) return null;
-  // A server writes and recycles WAL, so what was read before it started is out of date.
-  context.walSearch.last = null;
-  const stat = readProcessStat(pid);
-  if (stat === null) return null;
-  const { startTime } = stat;
-  const found = {
-    pid,
-    startTime,
-    isForeign: isForeign(context, port, socketDir),
-  };
-  if (socketDir !== "") context.postmaster.last = found;
-  return found;
-}
+/** In how many periods in a row a guard that expects heartbeats must get none before it acts. */
+const MISSED_PERIODS = 5;
 
 /**
- * The status in postmaster.pid: `starting`, `ready`, or `standby` for recovery without connections. Unlike a refused
- * connection, reading it costs the server nothing.
- *
- * @param pid The expected postmaster; the result is null for any other.
+ * Blocks on stdin, which closes when the agent dies. Unless another guard writes its token within the grace period,
+ * it stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
  */
-export async function readPostmasterStatus(
-  context: InstanceContext,
-  pid: number,
-): Promise<string | null> {
-  const lines = (await readTextFileIfExists(pidFile(context)) ?? "").split(
-    "\n",
-  );
-  if (Number(lines[0]) !== pid) return null;
-  return lines[STATUS_LINE]?.trim() ?? null;
+const GUARD_SCRIPT = `
+token=$1 file=$2 data=$3 grace=$4 patience=$5 period=$6
+taken() { read -r now <"$file" && [ "$now" != "$token" ]; }
+inside() {
+  ls -ld /proc/[0-9]*/cwd 2>/dev/null | while read -r line; do
+    case "$line" in *" -> $data")
+      line="\${line%" -> $data"}"
+      line="\${line%/cwd}"
+      echo "\${line##*/}" ;;
+    esac
+  done
+}
+stop() {
+  read -r pid <"$data/postmaster.pid"
+  for each in $(inside); do [ "$each" = "$pid" ] && kill -QUIT "$pid"; done
+  steps=$patience
+  while [ -n "$(inside)" ] && [ "$steps" -gt 0 ]; do
+    sleep 0.1
+    steps=$((steps - 1))
+  done
+  while each=$(inside) && [ -n "$each" ]; do
+    kill -KILL $each
+    sleep 0.1
+  done
+}
+watcher=
+if [ -n "$period" ]; then
+  (
+    trap 'missed=0' USR1
+    missed=0
+    echo ready
+    exec >&-
+    while kill -0 $$; do
+      sleep "$period"
+      missed=$((missed + 1))
+      [ "$missed" -eq ${MISSED_PERIODS + 1} ] && stop
+    done
+  ) &
+  watcher=$!
+else
+  echo ready
+fi
+while read -r word && [ "$word" = beat ]; do kill -USR1 $watcher; done
+[ -n "$watcher" ] && kill $watcher
+[ "$word" = release ] && exit 0
+while [ "$grace" -gt 0 ]; do
+  taken && exit 0
+  sleep 0.1
+  grace=$((grace - 1))
+done
+taken || stop
+`;
+/** The postmaster that runs in the data directory. */
+export interface Postmaster {
+  /** Its process. */
+  readonly pid: number;
+  /** The kernel's start time. With the PID it identifies the process uniquely. */
+  readonly startTime: string;
+  /** Whether it uses another port or socket, because the settings have changed or pgraft did not start it. */
+  readonly isForeign: boolean;
 }
 
-function isStill(
-  { dataDir }: InstanceContext,
-  { pid, startTime }: Postmaster,
-): boolean {
-  return cwdOf(pid) === dataDir &&
-    readProcessStat(pid)?.startTime === startTime;
+/** When a guard stops PostgreSQL. */
+export interface GuardOptions {
+  /** How long after the agent's death. */
+  readonly graceMs: number;
+  /** If set, also after five or six such periods without a heartbeat. */
+  readonly heartbeatMs?: number;
 }
 
-/** Port and first socket directory stand in the pid file once it listens. */
-function isForeign(
-  { options, socketDirs }: InstanceContext,
-  port: string,
-  socketDir: string,
-): boolean {
-  if (socketDir === "") return false;
-  return Number(port) !== options.listen.port || socketDir !== socketDirs[0];
+/** A guard process started by {@linkcode Processes.startGuard}. */
+export interface Guard {
+  /** Shows that the agent still runs. */
+  beat(): void;
+  /** Ends the guard; PostgreSQL stays. */
+  release(): Promise<void>;
 }
 
-/**
- * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
- * a server has started since.
- */
-export async function removeStaleFiles(
-  context: InstanceContext,
-): Promise<void> {
-  if (await findPostmaster(context) !== null) return;
-  await removeIfThere(pidFile(context));
-  for (const dir of context.socketDirs) {
-    const socket = join(dir, `.s.PGSQL.${context.options.listen.port}`);
-    const lock = await readTextFileIfExists(`${socket}.lock`);
-    // The second line names the data directory: another server's socket is not ours to remove.
-    if (lock?.split("\n")[1] !== context.dataDir) continue;
-    await removeIfThere(socket);
-    await removeIfThere(`${socket}.lock`);
+/** The postmaster of a data directory, its children, and its guard. */
+export class Processes {
+  readonly socketPath: string;
+  readonly #data: DataDir;
+  readonly #wal: Wal;
+  readonly #pidFile: string;
+  readonly #occupants: Occupants;
+  /** The postmaster that was found last, once it listens. */
+  #last: Postmaster | null = null;
+
+  constructor(data: DataDir, wal: Wal) {
+    this.#data = data;
+    this.#wal = wal;
+    this.#pidFile = data.file("postmaster.pid");
+    this.#occupants = new Occupants(data.path);
+    this.socketPath = socketIn(data.socketDir, data.options.listen.port);
+  }
+
+  async #readPidFile(): Promise<string[]> {
+    return (await readTextFileIfExists(this.#pidFile) ?? "").split("\n");
+  }
+
+  /** Finds the postmaster, even if pgraft did not start it. The result is cached while that process lives. */
+  async postmaster(): Promise<Postmaster | null> {
+    const last = this.#last;
+    if (
+      last && this.has(last.pid) &&
+      readProcessStat(last.pid)?.startTime === last.startTime
+    ) return last;
+    this.#last = null;
+    const [first = "", , , port, socketDir = ""] = await this.#readPidFile();
+    // A minus stands before the pid of a server in single-user mode.
+    const pid = parseInt(first, 10);
+    if (!(pid > 0) || !this.has(pid)) return null;
+    this.#wal.forgetSearch();
+    const stat = readProcessStat(pid);
+    if (stat === null) return null;
+    // Port and first socket directory stand in the pid file once it listens.
+    const listens = socketDir !== "";
+    const isForeign = listens &&
+      (Number(port) !== this.#data.options.listen.port ||
+        socketDir !== this.#data.socketDir);
+    const found = { pid, startTime: stat.startTime, isForeign };
+    if (listens) this.#last = found;
+    return found;
+  }
+
+  /** The postmaster's pid. Throws if none runs. */
+  async requirePid(): Promise<number> {
+    const postmaster = await this.postmaster();
+    if (postmaster) return postmaster.pid;
+    throw new InstanceError(
+      "no_connection",
+      `No PostgreSQL runs in "${this.#data.path}": start it`,
+    );
+  }
+
+  /**
+   * The status in postmaster.pid: `starting`, `ready`, or `standby` for recovery without connections. Unlike a refused
+   * connection, reading it costs the server nothing.
+   */
+  async status(pid: number): Promise<string | null> {
+    const lines = await this.#readPidFile();
+    return Number(lines[0]) === pid ? lines[STATUS_LINE]?.trim() ?? null : null;
+  }
+
+  /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
+  async ping(timeoutMs: number): Promise<"answered" | "refused" | "silent"> {
+    using opened = new DisposableStack();
+    const attempt = Deno.connect({ transport: "unix", path: this.socketPath })
+      .then(async (connection) => {
+        if (opened.disposed) connection.close();
+        else opened.use(connection);
+        const count = await connection.write(encodeSslRequest()).then(() =>
+          connection.read(new Uint8Array(1))
+        ).catch(() => null);
+        return count === 1 ? "answered" : "refused";
+      }, (error) =>
+        // A frozen postmaster's queue fills up, and the kernel then says to try again.
+        error instanceof Deno.errors.ConnectionRefused ||
+          error instanceof Deno.errors.NotFound
+          ? "refused" as const
+          : "silent" as const);
+    return (await settleWithin(timeoutMs, attempt))?.value ?? "silent";
+  }
+
+  /** Whether a process works in the data directory. The PID of one that has exited may be another program's by now. */
+  has(pid: number): boolean {
+    return cwdOf(pid) === this.#data.path;
+  }
+
+  /** Signals one of the server's processes, unless it has exited. */
+  signal(pid: number, signal: "SIGHUP" | "SIGTERM"): void {
+    if (this.has(pid)) sendSignal(pid, signal);
+  }
+
+  /** R23: whether processes have their working directory in the data directory. */
+  isOccupied(): boolean {
+    return this.#occupants.isAny();
+  }
+
+  /**
+   * Kills a dead postmaster's children (R23). They would exit by themselves, but at twice the cost, and late if busy.
+   * Their acknowledged commits are already in the local WAL and on the required standbys. Do not call it during a start.
+   */
+  async endOrphans(): Promise<void> {
+    if (!await this.postmaster()) this.#occupants.kill();
+  }
+
+  async killAll(): Promise<void> {
+    // Repeat, because a dying postmaster may still fork a child.
+    if (await holdsWithin(KILL_TIMEOUT_MS, () => !this.#occupants.kill())) {
+      return;
+    }
+    const { path } = this.#data;
+    throw new InstanceError(
+      "stop_failed",
+      `Processes ${
+        pidsIn(path).join(", ")
+      } in "${path}" survive SIGKILL, so the disk hangs: mend it, or reset the machine`,
+    );
+  }
+
+  /**
+   * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
+   * a server has started since.
+   */
+  async removeStaleFiles(): Promise<void> {
+    const { path, socketDirs, options } = this.#data;
+    if (await this.postmaster()) return;
+    await removeIfThere(this.#pidFile);
+    for (const directory of socketDirs) {
+      const socket = socketIn(directory, options.listen.port);
+      const lock = await readTextFileIfExists(`${socket}.lock`);
+      // The second line names the data directory: another server's socket is not ours to remove.
+      if (lock?.split("\n")[1] !== path) continue;
+      await removeIfThere(socket);
+      await removeIfThere(`${socket}.lock`);
+    }
+  }
+
+  /**
+   * Resolves with true when a postmaster exits; with false at once if it cannot be watched. Like its children, it waits
+   * for the end of the death-watch pipe. A closed session would show the exit too, but may be the last of hundreds to end.
+   */
+  async waitForExit(pid: number): Promise<boolean> {
+    try {
+      const path = findPipe(pid);
+      if (path === null) return false;
+      using pipe = await Deno.open(path);
+      // Nobody ever writes to it.
+      return await pipe.read(new Uint8Array(1)) === null;
+    } catch {
+      // It has ended, or is another user's.
+      return false;
+    }
+  }
+
+  /** R8: starts a guard that outlives this process. Its token in the file takes over from any earlier guard. */
+  async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
+    const token = crypto.randomUUID();
+    const takeover = join(this.#data.runDir, "guard.takeover");
+    const { program, args } = withNormalPriority("/bin/sh", [
+      "-c",
+      GUARD_SCRIPT,
+      "pgraft-guard",
+      token,
+      takeover,
+      this.#data.path,
+      String(Math.ceil(graceMs / STEP_MS)),
+      String(STOP_STEPS),
+      heartbeatMs ? String(heartbeatMs / 1000) : "",
+    ]);
+    const child = new Deno.Command(program, {
+      args: [...args],
+      cwd: "/",
+      clearEnv: true,
+      env: childEnvironment(),
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "null",
+      // A separate session, so that signals to the agent's process group miss the guard.
+      detached: true,
+    }).spawn();
+    child.unref();
+    const reader = child.stdout.getReader();
+    const ready = await settleWithin(READY_TIMEOUT_MS, reader.read());
+    await reader.cancel();
+    if (!ready || ready.value.done) {
+      throw new InstanceError(
+        "command_failed",
+        "The guard did not start, so nobody would stop PostgreSQL if this agent died: check that /bin/sh runs",
+      );
+    }
+    // Write the token last, so that the earlier guard still acts if this agent dies first.
+    await writeDurably(takeover, `${token}\n`);
+    const writer = child.stdin.getWriter();
+    return {
+      beat: () =>
+        void writer.write(new TextEncoder().encode("beat\n")).catch(() => {}),
+      release: async () => {
+        await feed(writer, "release\n");
+        await child.status;
+      },
+    };
   }
 }
 
-/** Like {@linkcode findPostmaster}, but throws if none runs. */
-export async function requirePostmaster(
-  context: InstanceContext,
-): Promise<Postmaster> {
-  const postmaster = await findPostmaster(context);
-  if (postmaster !== null) return postmaster;
-  throw new InstanceError(
-    "no_connection",
-    `No PostgreSQL runs in "${context.dataDir}": start it`,
-  );
-}
-
-/**
- * Detects a postmaster's exit as its children do, by the end of its death-watch pipe. A closed session would show it
- * too, but may be the last of hundreds to end.
- *
- * @param pid The postmaster.
- * @returns True when the postmaster exits; false at once if the pipe is unavailable.
- */
-export async function waitForPostmasterExit(pid: number): Promise<boolean> {
-  const path = findPipe(pid);
-  if (path === null) return false;
-  try {
-    using pipe = await Deno.open(path);
-    // Nobody ever writes to it.
-    return await pipe.read(new Uint8Array(1)) === null;
-  } catch {
-    return false;
-  }
+/** The path of a server's socket. */
+export function socketIn(directory: string, port: number): string {
+  return join(directory, `.s.PGSQL.${port}`);
 }
 
 /** Finds the read end of the one pipe whose two ends the postmaster holds. */
 function findPipe(pid: number): string | null {
-  const ends = new Map<string, string[]>();
-  try {
-    for (const { name } of Deno.readDirSync(`/proc/${pid}/fd`)) {
-      const target = targetOf(pid, name);
-      if (!target?.startsWith("pipe:")) continue;
-      ends.set(target, [...ends.get(target) ?? [], name]);
-    }
-    const whole = [...ends.values()].filter(({ length }) => length === 2);
-    const [both] = whole;
-    if (!both || whole.length > 1) return null;
-    const reading = both.find((name) => isForReading(pid, name));
-    return reading === undefined ? null : `/proc/${pid}/fd/${reading}`;
-  } catch {
-    // It has ended, or is another user's.
-    return null;
-  }
+  const names = Array.from(
+    Deno.readDirSync(`/proc/${pid}/fd`),
+    ({ name }) => name,
+  );
+  const [both, another] = [...Map.groupBy(names, (name) => targetOf(pid, name))]
+    .filter(([target, ends]) =>
+      target?.startsWith("pipe:") && ends.length === 2
+    );
+  const reading = another
+    ? undefined
+    : both?.[1].find((name) => isForReading(pid, name));
+  return reading === undefined ? null : `/proc/${pid}/fd/${reading}`;
 }
 
 /** The target of a file descriptor; null if it was closed, as happens with each new connection. */
@@ -173,79 +369,87 @@ function isForReading(pid: number, name: string): boolean {
   return flags !== undefined && (parseInt(flags, 8) & 3) === 0;
 }
 
-/**
- * Rotates a large server log; `server.log.1` is the newest archive. PostgreSQL keeps the file open, so it is copied
- * and truncated. Lines written between the two steps are lost.
- *
- * @param context The instance.
- * @returns Whether the log was rotated.
- */
-export async function rotateLog(context: InstanceContext): Promise<boolean> {
-  const turn = context.logTurn;
-  const mine = turn.last.then(() => rotate(context));
-  turn.last = mine.catch(() => {});
-  return await mine;
-}
+/** The server's log file. `server.log.1` is the newest archive. */
+export class ServerLog {
+  readonly path: string;
+  readonly #options: InstanceOptions;
+  #rotating: Promise<unknown> = Promise.resolve();
 
-/** Creates the log file if needed and returns its size. */
-export async function openLog(context: InstanceContext): Promise<number> {
-  await rotateLog(context);
-  const { serverLog } = context;
-  using file = await Deno.open(serverLog, {
-    append: true,
-    create: true,
-    mode: 0o600,
-  });
-  return (await file.stat()).size;
-}
-
-async function rotate(context: InstanceContext): Promise<boolean> {
-  const { serverLog, options } = context;
-  const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = options.serverLog ??
-    {};
-  if (!await pathExists(serverLog)) return false;
-  const { size } = await Deno.stat(serverLog);
-  if (size <= maxBytes) return false;
-  try {
-    if (files > 1) await putAside(context, files);
-  } catch (error) {
-    // A log without bound would fill the disk that the data is on.
-    options.log(
-      "warning",
-      `What "${serverLog}" held is given up, it could not be put aside: ${
-        messageOf(error)
-      }`,
-    );
+  constructor({ runDir, options }: DataDir) {
+    this.path = join(runDir, "server.log");
+    this.#options = options;
   }
-  await Deno.truncate(serverLog, 0);
-  return true;
+
+  /**
+   * Rotates the log if it is too large, and returns whether it did. PostgreSQL keeps the file open, so it is copied and
+   * truncated. Lines written between the two steps are lost.
+   */
+  rotate(): Promise<boolean> {
+    const result = this.#rotating.then(() => this.#rotateOnce());
+    this.#rotating = result.catch(() => {});
+    return result;
+  }
+
+  async #rotateOnce(): Promise<boolean> {
+    const { path } = this;
+    const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } =
+      this.#options.serverLog ?? {};
+    if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) {
+      return false;
+    }
+    try {
+      if (files > 1) await archiveLog(path, files);
+    } catch (error) {
+      // A log without bound would fill the disk that the data is on.
+      this.#options.log(
+        "warning",
+        `What "${path}" held is given up, it could not be put aside: ${
+          messageOf(error)
+        }`,
+      );
+    }
+    await Deno.truncate(path, 0);
+    return true;
+  }
+
+  /** Creates the file if needed and returns its size. */
+  async open(): Promise<number> {
+    await this.rotate();
+    using file = await Deno.open(this.path, {
+      append: true,
+      create: true,
+      mode: 0o600,
+    });
+    return (await file.stat()).size;
+  }
+
+  /** The last lines after an offset. */
+  async tail(offset: number): Promise<string> {
+    const bytes = await nullIfMissing(Deno.readFile(this.path));
+    return lastLines(new TextDecoder().decode(bytes?.subarray(offset)));
+  }
 }
 
-async function putAside(
-  context: InstanceContext,
-  files: number,
-): Promise<void> {
-  const { serverLog } = context;
-  const draft = `${serverLog}.pgraft-new`;
+async function archiveLog(path: string, files: number): Promise<void> {
+  const draft = `${path}.pgraft-new`;
   // The oldest goes first, which makes room for the copy.
-  await removeIfThere(`${serverLog}.${files - 1}`);
+  await removeIfThere(`${path}.${files - 1}`);
   try {
     await removeIfThere(draft);
-    await copy(serverLog, draft);
+    await copyGrowing(path, draft);
     for (let number = files - 2; number >= 1; number--) {
-      const from = `${serverLog}.${number}`;
-      if (await pathExists(from)) {
-        await Deno.rename(from, `${serverLog}.${number + 1}`);
-      }
+      await nullIfMissing(
+        Deno.rename(`${path}.${number}`, `${path}.${number + 1}`),
+      );
     }
-    await Deno.rename(draft, `${serverLog}.1`);
+    await Deno.rename(draft, `${path}.1`);
   } finally {
     await removeIfThere(draft);
   }
 }
 
 /** Copies a growing file until a read reaches its end. */
-async function copy(from: string, to: string): Promise<void> {
+async function copyGrowing(from: string, to: string): Promise<void> {
   using source = await Deno.open(from);
   using target = await Deno.open(to, {
     write: true,
@@ -253,11 +457,7 @@ async function copy(from: string, to: string): Promise<void> {
     mode: 0o600,
   });
   const chunk = new Uint8Array(CHUNK_BYTES);
-  for (;;) {
-    const count = await source.read(chunk);
-    if (count === null) return;
-    for (let at = 0; at < count;) {
-      at += await target.write(chunk.subarray(at, count));
-    }
+  for (let count; (count = await source.read(chunk)) !== null;) {
+    await writeAll(target, chunk.subarray(0, count));
   }
 }

@@ -4,28 +4,27 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { waitForPostmasterExit } from "./postmaster.ts";
 import { pidsIn } from "./processes.ts";
 
 async function postmasterOf({ instance }: TestInstance): Promise<number> {
-  const postmaster = await instance.postmaster();
+  const postmaster = await instance.processes.postmaster();
   assert(postmaster !== null);
   return postmaster.pid;
 }
 
-function hears(pid: number): () => boolean {
+function hears(made: TestInstance, pid: number): () => boolean {
   let isHeard = false;
-  void waitForPostmasterExit(pid).then((heard) => {
+  void made.instance.processes.waitForExit(pid).then((heard) => {
     isHeard = heard;
   });
   return () => isHeard;
 }
 
-Deno.test("waitForPostmasterExit() hears of a postmaster's end though a session of its does not end, and endOrphans() ends that (R23)", () =>
+Deno.test("waitForExit() hears of a postmaster's end though a session of its does not end, and endOrphans() ends that (R23)", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
-    const heard = hears(pid);
+    const heard = hears(made, pid);
     const [session] = await made.instance.query<{ pid: number }>(
       "select pg_backend_pid() as pid",
     );
@@ -34,23 +33,23 @@ Deno.test("waitForPostmasterExit() hears of a postmaster's end though a session 
     Deno.kill(pid, "SIGKILL");
     await untilInstance("its end is heard", heard);
     assert(pidsIn(made.dataDir).includes(session.pid));
-    await made.instance.endOrphans();
+    await made.instance.processes.endOrphans();
     await untilInstance(
       "it has gone",
-      async () => !await made.instance.isOccupied(),
+      () => !made.instance.processes.isOccupied(),
     );
   }));
 
-Deno.test("waitForPostmasterExit() hears of a stop in order, and says so where there is nothing to hear", () =>
+Deno.test("waitForExit() hears of a stop in order, and says so where there is nothing to hear", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
-    const heard = hears(pid);
+    const heard = hears(made, pid);
     const [child] = pidsIn(made.dataDir).filter((each) => each !== pid);
     assert(child !== undefined);
     // It can only read, so there is no second end.
-    assertEquals(await waitForPostmasterExit(child), false);
+    assertEquals(await made.instance.processes.waitForExit(child), false);
     await made.instance.stop("fast");
     await untilInstance("its end is heard", heard);
-    assertEquals(await waitForPostmasterExit(pid), false);
+    assertEquals(await made.instance.processes.waitForExit(pid), false);
   }));

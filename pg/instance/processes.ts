@@ -2,13 +2,25 @@ import {
   type Clock,
   cwdOf,
   listPids,
+  messageOf,
+  pollUntil,
   readCommandLine,
   readProcessStat,
   sendSignal,
+  systemClock,
   withNormalPriority,
+  withTimeout,
 } from "../../base/mod.ts";
-import { InstanceError } from "./errors.ts";
+import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 
+/** Runs programs, finds a server's processes in /proc, and waits for them. */
+
+/** An instance works on real processes, so it always has the real clock. */
+export const CLOCK: Clock = systemClock();
+/** The default interval at which PostgreSQL is polled. */
+export const INSTANCE_POLL_MS = 5;
+/** How long a killed process may take to exit; it may be blocked in I/O. */
+export const KILL_TIMEOUT_MS = 10_000;
 /** More output than this of one command is cut off at the front. */
 const MAX_OUTPUT_CHARS = 256 * 1024;
 /** A client's title has its address. The rest of it, role and database, may read like a helper's. */
@@ -29,6 +41,45 @@ const PASSED_ON = [
   "PG_OOM_ADJUST_VALUE",
 ];
 
+/** A time limit. */
+export interface Timeout {
+  readonly timeoutMs: number;
+}
+
+/** Calls `read` until it returns something other than null. Returns null at the timeout. */
+export function pollFor<T>(
+  timeoutMs: number,
+  read: () => T | null | Promise<T | null>,
+  everyMs = INSTANCE_POLL_MS,
+): Promise<T | null> {
+  return pollUntil(read, { clock: CLOCK, timeoutMs, everyMs });
+}
+
+/** Returns whether a condition came true in time. */
+export async function holdsWithin(
+  timeoutMs: number,
+  holds: () => boolean | Promise<boolean>,
+  everyMs?: number,
+): Promise<boolean> {
+  return await pollFor(timeoutMs, async () => await holds() || null, everyMs) ??
+    false;
+}
+
+/** Waits for a promise. Returns null at the timeout. */
+export function settleWithin<T>(
+  timeoutMs: number,
+  promise: Promise<T>,
+): Promise<{ readonly value: T } | null> {
+  return withTimeout(promise, { clock: CLOCK, timeoutMs });
+}
+
+/** PostgreSQL's arguments for settings. */
+export function settingFlags(
+  settings: Iterable<readonly [string, string | number]>,
+): string[] {
+  return [...settings].flatMap(([name, value]) => ["-c", `${name}=${value}`]);
+}
+
 /** R23: the processes that have their working directory in the data directory. */
 export function pidsIn(dataDir: string): number[] {
   return listPids().filter((pid) => cwdOf(pid) === dataDir);
@@ -37,6 +88,12 @@ export function pidsIn(dataDir: string): number[] {
 /** The title or arguments of a process. */
 export function titleOf(pid: number): string {
   return readCommandLine(pid).join(" ").trim();
+}
+
+/** Kills the server that runs in an unfinished copy, and waits for its end. */
+export async function killProcessesIn(directory: string): Promise<void> {
+  for (const pid of pidsIn(directory)) sendSignal(pid, "SIGKILL");
+  await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(directory).length === 0);
 }
 
 /** The environment of children. */
@@ -50,20 +107,12 @@ export function childEnvironment(): Record<string, string> {
 }
 
 /** How to run a command. */
-interface CommandOptions {
-  readonly clock: Clock;
-  readonly timeoutMs: number;
+export interface CommandOptions extends Timeout {
   readonly stdin?: string;
-  /**
-   * Its working directory.
-   *
-   * @default {"/"}
-   */
+  /** Its working directory; `/` by default. */
   readonly directory?: string;
   readonly env?: Readonly<Record<string, string>>;
-  readonly signal?: AbortSignal;
-  /** Sees what arrives on standard output. */
-  readonly onOutput?: (text: string) => void;
+  readonly signal?: AbortSignal | undefined;
   /** Sees what arrives on standard error. */
   readonly onError?: (text: string) => void;
 }
@@ -76,41 +125,29 @@ export interface SubprocessResult {
 }
 
 async function collect(
-  stream: ReadableStream<Uint8Array>,
-  seen: ((text: string) => void) | undefined,
+  stream: ReadableStream<BufferSource>,
+  seen?: (text: string) => void,
 ): Promise<string> {
   let text = "";
-  for await (
-    const piece of stream.pipeThrough(
-      new TextDecoderStream() as ReadableWritablePair<string, Uint8Array>,
-    )
-  ) {
+  for await (const piece of stream.pipeThrough(new TextDecoderStream())) {
     seen?.(piece);
     text = (text + piece).slice(-MAX_OUTPUT_CHARS);
   }
   return text;
 }
 
-async function feed(
-  stream: WritableStream<Uint8Array>,
+/** Writes a text and closes the pipe. A child that has ended without reading it tells why by its exit code. */
+export async function feed(
+  writer: WritableStreamDefaultWriter<Uint8Array>,
   text: string,
 ): Promise<void> {
-  const writer = stream.getWriter();
-  try {
-    await writer.write(new TextEncoder().encode(text));
-    await writer.close();
-  } catch {
-    // It ended without reading everything; its exit code says why.
-  }
+  await writer.write(new TextEncoder().encode(text)).then(() => writer.close())
+    .catch(() => {});
 }
 
 /**
  * Runs a command as the instance's user, with a deadline after which it is killed.
  *
- * @param path The program.
- * @param args Its arguments; never a password, which everybody could read in the process list.
- * @param options How to run it.
- * @returns The exit code and the tail of the output.
  * @throws {InstanceError} When it does not run, or not end in time, or was aborted.
  */
 export async function runCommand(
@@ -118,29 +155,40 @@ export async function runCommand(
   args: readonly string[],
   options: CommandOptions,
 ): Promise<SubprocessResult> {
+  const { timeoutMs, signal } = options;
   const child = spawnCommand(path, args, options);
-  let end: "timeout" | "aborted" | null = null;
-  const stop = (why: "timeout" | "aborted"): void => {
-    end ??= why;
-    killChild(child);
+  let failure: InstanceError | null = null;
+  const kill = (code: InstanceErrorCode, why: string): void => {
+    failure ??= new InstanceError(code, `"${path}" ${why}`);
+    try {
+      Deno.kill(-child.pid, "SIGKILL");
+    } catch {
+      // It has ended by itself.
+    }
   };
-  const timer = options.clock.after(options.timeoutMs, () => stop("timeout"));
-  const abort = (): void => stop("aborted");
-  options.signal?.addEventListener("abort", abort);
-  if (options.signal?.aborted === true) abort();
+  const timer = CLOCK.after(
+    timeoutMs,
+    () =>
+      kill(
+        "timeout",
+        `did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`,
+      ),
+  );
+  const abort = (): void => kill("aborted", "was aborted");
+  signal?.addEventListener("abort", abort);
+  if (signal?.aborted) abort();
   try {
-    const fed = feed(child.stdin, options.stdin ?? "");
-    const [stdout, stderr, { code }] = await Promise.all([
-      collect(child.stdout, options.onOutput),
+    const [, stdout, stderr, { code }] = await Promise.all([
+      feed(child.stdin.getWriter(), options.stdin ?? ""),
+      collect(child.stdout),
       collect(child.stderr, options.onError),
       child.status,
-      fed,
     ]);
-    if (end !== null) throw ended(path, end, options.timeoutMs);
+    if (failure) throw failure;
     return { code, stdout, stderr };
   } finally {
     timer.cancel();
-    options.signal?.removeEventListener("abort", abort);
+    signal?.removeEventListener("abort", abort);
   }
 }
 
@@ -164,38 +212,16 @@ export function spawnCommand(
       detached: true,
     }).spawn();
   } catch (error) {
-    const why = error instanceof Error ? error.message : String(error);
     throw new InstanceError(
       "no_binaries",
-      `"${path}" cannot be run: ${why}. Install PostgreSQL's server package, or set bin_dir`,
+      `"${path}" cannot be run: ${
+        messageOf(error)
+      }. Install PostgreSQL's server package, or set bin_dir`,
     );
   }
 }
 
-function killChild(child: Deno.ChildProcess): void {
-  try {
-    Deno.kill(-child.pid, "SIGKILL");
-  } catch {
-    // It has ended by itself.
-  }
-}
-
-function ended(
-  path: string,
-  why: "timeout" | "aborted",
-  timeoutMs: number,
-): InstanceError {
-  return why === "aborted"
-    ? new InstanceError("aborted", `"${path}" was aborted`)
-    : new InstanceError(
-      "timeout",
-      `"${path}" did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`,
-    );
-}
-
-// What the titles of a server's processes tell. They are there when every query blocks (R37).
-
-/** A process of the server. */
+/** A process of the server. Its title tells what it does, even when every query blocks (R37). */
 interface TitledProcess {
   readonly pid: number;
   readonly title: string;
@@ -243,42 +269,38 @@ export function isLoginLocked(
  * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is
  * repeated only when all known ones have exited.
  */
-export interface DataDirProcesses {
-  /** Whether any such process exists. */
-  isAny(): boolean;
+export class Occupants {
+  readonly #dataDir: string;
+  #seen: number[] = [];
+  #areKilled = false;
+
+  constructor(dataDir: string) {
+    this.#dataDir = dataDir;
+  }
+
+  isAny(): boolean {
+    for (
+      let last = this.#seen.at(-1);
+      last !== undefined;
+      last = this.#seen.at(-1)
+    ) {
+      if (cwdOf(last) === this.#dataDir) return true;
+      this.#seen.pop();
+    }
+    this.#seen = pidsIn(this.#dataDir);
+    this.#areKilled = false;
+    return this.#seen.length > 0;
+  }
+
   /** Kills those not yet killed. Returns whether any remain. */
-  kill(): boolean;
-}
-
-/** Creates the tracker for a data directory. */
-export function createDataDirProcesses(dataDir: string): DataDirProcesses {
-  let seen: number[] = [];
-  let areKilled = false;
-
-  function lookAtAll(): void {
-    seen = pidsIn(dataDir);
-    areKilled = false;
-  }
-
-  function isAny(): boolean {
-    for (let last = seen.at(-1); last !== undefined; last = seen.at(-1)) {
-      if (cwdOf(last) === dataDir) return true;
-      seen.pop();
+  kill(): boolean {
+    if (!this.#areKilled) {
+      this.#seen = pidsIn(this.#dataDir);
+      for (const pid of this.#seen) sendSignal(pid, "SIGKILL");
+      this.#areKilled = true;
     }
-    lookAtAll();
-    return seen.length > 0;
+    return this.isAny();
   }
-
-  function kill(): boolean {
-    if (!areKilled) {
-      lookAtAll();
-      for (const pid of seen) sendSignal(pid, "SIGKILL");
-      areKilled = true;
-    }
-    return isAny();
-  }
-
-  return { isAny, kill };
 }
 
 /** Joins the last lines of a text into one. */

@@ -12,8 +12,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import type { InstanceError } from "./errors.ts";
-import { isHotStandbyOffError } from "./promote.ts";
+import { type InstanceError, isHotStandbyOffError } from "./errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH = new Map([
@@ -35,7 +34,7 @@ async function settingOf(
 /** Starts it anew as a standby that nobody is followed by or follows. */
 async function startAnew({ instance }: TestInstance): Promise<void> {
   await instance.stop("fast");
-  await instance.render(STANDALONE);
+  await instance.files.render(STANDALONE);
   await instance.start();
 }
 
@@ -43,8 +42,8 @@ Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses n
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
-    await a.instance.configure(new Map());
-    assertEquals(await a.instance.settingsToLower(), [
+    await a.instance.files.configure(new Map());
+    assertEquals(await a.instance.files.settingsToLower(), [
       "max_connections",
       "max_prepared_transactions",
     ]);
@@ -52,8 +51,8 @@ Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses n
     assertEquals(await settingOf(a, "max_connections"), 130);
     await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
     assertEquals(await settingOf(a, "max_connections"), 100);
-    assertEquals(await a.instance.settingsToLower(), []);
-    assertEquals((await a.instance.observe(LIMIT)).timeline, 9);
+    assertEquals(await a.instance.files.settingsToLower(), []);
+    assertEquals((await a.instance.status.observe(LIMIT)).timeline, 9);
     await Deno.stat(join(a.dataDir, "standby.signal"));
     await writeRow(a, 2);
     await startAnew(a);
@@ -67,13 +66,13 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
     const b = await kit.standby("b", a, { parameters: HIGH });
     const names = [...HIGH.keys()];
     for (const { instance } of [a, b]) {
-      await instance.configure(new Map());
+      await instance.files.configure(new Map());
       await instance.reload();
     }
     const pendingOf = async (
       made: TestInstance,
     ): Promise<readonly string[][]> => {
-      const seen = await made.instance.viewConfiguration(LIMIT);
+      const seen = await made.instance.status.viewConfiguration(LIMIT);
       return [[...seen.pendingRestart], [...seen.pendingPrimary]];
     };
     assertEquals(await pendingOf(a), [names, []]);
@@ -93,7 +92,7 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
     assertEquals(await pendingOf(a), [[], []]);
     assertEquals(await pendingOf(b), [names, []]);
     await b.instance.stop("fast");
-    await b.instance.render(following(a, "b"));
+    await b.instance.files.render(following(a, "b"));
     await b.instance.start();
     assertEquals(await settingOf(b, "max_connections"), 100);
     assertEquals(await pendingOf(b), [[], []]);
@@ -104,21 +103,21 @@ Deno.test("a promotion with less that is cut short is seen, and the next start i
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
-    await a.instance.configure(new Map());
+    await a.instance.files.configure(new Map());
     await startAnew(a);
     // A timeline that was granted before is refused when the server runs already.
     await assertRejects(() =>
       a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT })
     );
     const error = await assertRejects(() =>
-      a.instance.observe(LIMIT)
+      a.instance.status.observe(LIMIT)
     ) as InstanceError;
     assert(isHotStandbyOffError(error), error.message);
     await a.instance.stop("immediate");
     await a.instance.start();
     assertEquals(await settingOf(a, "max_connections"), 130);
     assertEquals(await readRows(a), [1]);
-    assert((await a.instance.observe(LIMIT)).inRecovery);
+    assert((await a.instance.status.observe(LIMIT)).inRecovery);
   }));
 
 Deno.test("what the data does not come up with is not lowered, and nothing is lost (T30)", () =>
@@ -128,7 +127,7 @@ Deno.test("what the data does not come up with is not lowered, and nothing is lo
     await a.instance.query(
       "begin; insert into public.t values (2); prepare transaction 'open'",
     );
-    await a.instance.configure(new Map());
+    await a.instance.files.configure(new Map());
     await startAnew(a);
     await assertRejects(
       () => a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT }),
@@ -136,7 +135,7 @@ Deno.test("what the data does not come up with is not lowered, and nothing is lo
       "max_prepared_transactions",
     );
     await a.instance.start();
-    await a.instance.createFillerHistory(9);
+    await a.instance.wal.createFillerHistory(9);
     await a.instance.promote(LIMIT);
     assertEquals(await settingOf(a, "max_prepared_transactions"), 5);
     await a.instance.query("commit prepared 'open'");

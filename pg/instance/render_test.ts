@@ -13,7 +13,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import { NO_CONTENT } from "./initialize.ts";
+import { NO_CONTENT } from "./founding.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));
@@ -27,20 +27,20 @@ Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query("alter system set work_mem = '7MB'");
-    assertEquals(await instance.render(SAFE), true);
+    assertEquals(await instance.files.render(SAFE), true);
     await instance.reload();
-    assertEquals((await instance.observe(LIMIT)).drift, []);
+    assertEquals((await instance.status.observe(LIMIT)).drift, []);
     await instance.query("alter system set synchronous_standby_names = '*'");
     await instance.query("alter system set primary_conninfo = 'host=nowhere'");
     await instance.reload();
-    const { drift } = await instance.observe(LIMIT);
+    const { drift } = await instance.status.observe(LIMIT);
     assertEquals(drift.map(({ name, actual }) => [name, actual]), [
       ["primary_conninfo", "host=nowhere"],
       ["synchronous_standby_names", "*"],
     ]);
-    assertEquals(await instance.render(SAFE), true);
+    assertEquals(await instance.files.render(SAFE), true);
     await instance.reload();
-    const view = await instance.observe(LIMIT);
+    const view = await instance.status.observe(LIMIT);
     assertEquals(view.drift, []);
     assertEquals(
       view.settings.get("synchronous_standby_names"),
@@ -48,7 +48,7 @@ Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R
     );
     const [shown] = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(shown?.work_mem, "7MB");
-    assertEquals(await instance.render(SAFE), false);
+    assertEquals(await instance.files.render(SAFE), false);
   }));
 
 Deno.test("ALTER SYSTEM does not reach what the command line fixes (R24, R27)", () =>
@@ -110,7 +110,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
     const a = await kit.primary("a", {
       hbaRules: [{ name: "all", rule: "host all all all trust" }],
     });
-    await a.instance.render({ ...STANDALONE, hba: "open" });
+    await a.instance.files.render({ ...STANDALONE, hba: "open" });
     await a.instance.stop("fast");
     const { binaries, runDir } = a.options;
     const { success, stderr } = await new Deno.Command(
@@ -130,7 +130,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
       },
     ).output();
     assert(success, new TextDecoder().decode(stderr));
-    const view = await a.instance.observe(LIMIT);
+    const view = await a.instance.status.observe(LIMIT);
     assertEquals([view.inRecovery, view.receiver], [true, null]);
     const rows = await a.instance.query<{ user_name: string[] }>(
       "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
@@ -138,7 +138,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
     assertEquals(rows.map(({ user_name }) => String(user_name)), [
       "{postgres}",
     ]);
-    assert(await a.instance.postmaster() !== null);
+    assert(await a.instance.processes.postmaster() !== null);
   }));
 
 Deno.test("what an adopted directory had in pg_hba.conf is kept beside", () =>
@@ -164,7 +164,7 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
     const watch = setInterval(() => seen.push(allProcessTitles()), 5);
     try {
       const { instance } = await kit.make("c");
-      await instance.initialize({
+      await instance.founding.initialize({
         firstContent: {
           ...NO_CONTENT,
           superuserPassword: PASSWORD,
@@ -178,14 +178,14 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
         "pgraft_replication_2",
         createScramVerifier(PASSWORD),
       ]]);
-      await a.instance.setReplicationRoles(
+      await a.instance.logins.setReplicationRoles(
         new Map([...ROLES, ...members]),
         LIMIT,
       );
       await b.instance.stop("fast");
       // With nothing to do, pg_rewind can end between two looks at the process list.
       await untilInstance("pg_rewind is seen", async () => {
-        await b.instance.rewind({
+        await b.instance.rejoin.rewind({
           ...LOGIN,
           source: { host: "127.0.0.1", port: a.port },
           timeoutMs: LIMIT_MS,
@@ -237,8 +237,8 @@ Deno.test("setSlots() makes and drops slots on primary and standby (T23)", () =>
       "select pg_create_physical_replication_slot('backup_tool')",
     );
     for (const { instance } of [a, b]) {
-      await instance.setSlots(["pgraft_c", "pgraft_b"]);
-      await instance.setSlots(["pgraft_d"]);
+      await instance.sessions.setSlots(["pgraft_c", "pgraft_b"]);
+      await instance.sessions.setSlots(["pgraft_d"]);
     }
     const names = async (text: string, made = a): Promise<string[]> =>
       (await made.instance.query<{ name: string }>(text)).map(({ name }) =>

@@ -9,7 +9,7 @@ import {
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { connectPostgres } from "../../tests/kits/postgres/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import type { ReplicationRoles } from "./types.ts";
+import type { ReplicationRoles } from "./logins.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;
@@ -51,14 +51,14 @@ Deno.test("each member streams and reads files as its own role, until it is put 
     await a.instance.query(
       "alter role pgraft_replication login replication password 'opened'",
     );
-    await a.instance.setReplicationRoles(only(ONE, TWO), LIMIT);
+    await a.instance.logins.setReplicationRoles(only(ONE, TWO), LIMIT);
     // The group is closed again.
     assertMatch(
       await askForFile(a, "pgraft_replication", "opened"),
       OUT,
     );
     const as = (name: string): Promise<boolean> =>
-      b.instance.render({
+      b.instance.files.render({
         ...following(a, "b"),
         replicationUser: name,
         replicationPassword: name,
@@ -69,12 +69,12 @@ Deno.test("each member streams and reads files as its own role, until it is put 
     assertEquals(await askForFile(a, TWO, TWO), "t");
     assertMatch(await askForFile(a, TWO, ONE), /authentication failed/);
 
-    const seen = await a.instance.observe(LIMIT);
+    const seen = await a.instance.status.observe(LIMIT);
     assertEquals(seen.replicationUsers, [TWO]);
     assertEquals([...seen.replicationRoles.keys()].toSorted(), [ONE, TWO]);
 
-    await a.instance.setReplicationRoles(only(ONE), LIMIT);
-    const after = await a.instance.observe(LIMIT);
+    await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
+    const after = await a.instance.status.observe(LIMIT);
     assertEquals([after.replication, after.replicationUsers], [[], []]);
     assertMatch(
       await askForFile(a, TWO, TWO),
@@ -85,22 +85,22 @@ Deno.test("each member streams and reads files as its own role, until it is put 
 Deno.test("another password ends who came in by the old one, and lets in by the new one", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
-    await a.instance.setReplicationRoles(only(ONE), LIMIT);
+    await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
     const members = new Map([[ONE, createScramVerifier("another")]]);
-    await a.instance.setReplicationRoles(members, LIMIT);
+    await a.instance.logins.setReplicationRoles(members, LIMIT);
     assertMatch(await askForFile(a, ONE, ONE), /authentication failed/);
     assertEquals(await askForFile(a, ONE, "another"), "t");
-    const { replicationRoles } = await a.instance.observe(LIMIT);
+    const { replicationRoles } = await a.instance.status.observe(LIMIT);
     assertEquals(replicationRoles, members);
   }));
 
 Deno.test("a role that owns something can't be used any more either", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
-    await a.instance.setReplicationRoles(only(TWO), LIMIT);
+    await a.instance.logins.setReplicationRoles(only(TWO), LIMIT);
     await a.instance.query(`create schema s authorization ${TWO}`);
-    await a.instance.setReplicationRoles(only(ONE), LIMIT);
-    const { replicationRoles } = await a.instance.observe(LIMIT);
+    await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
+    const { replicationRoles } = await a.instance.status.observe(LIMIT);
     assertEquals([...replicationRoles.keys()], [ONE]);
     assertMatch(
       await askForFile(a, TWO, TWO),
@@ -113,10 +113,10 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     const wanted = only(ONE, TWO);
-    await a.instance.setReplicationRoles(wanted, LIMIT);
+    await a.instance.logins.setReplicationRoles(wanted, LIMIT);
     const streamAs = async (name: string): Promise<void> => {
       const { upstream, ...rest } = following(a, "b");
-      await b.instance.render({
+      await b.instance.files.render({
         ...rest,
         upstream: upstream && { ...upstream, applicationName: name },
         replicationUser: TWO,
@@ -125,7 +125,7 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
       await b.instance.reload();
     };
     const seen = async (): Promise<[string[], readonly string[]]> => {
-      const view = await a.instance.observe(LIMIT);
+      const view = await a.instance.status.observe(LIMIT);
       return [view.replication.map(({ name }) => name), view.replicationUsers];
     };
     // PostgreSQL does not tell the cases of letters apart.
@@ -138,15 +138,23 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
         return rows.length > 0;
       });
       assertEquals(await seen(), [[], [TWO]]);
-      assertEquals(await a.instance.setReplicationRoles(wanted, LIMIT), [TWO]);
+      assertEquals(await a.instance.logins.setReplicationRoles(wanted, LIMIT), [
+        TWO,
+      ]);
       await streamAs("pgraft_2_0_1");
       // While a connection with the false name is still there, the role loses its right again.
       await untilInstance("it streams as itself", async () => {
-        const revoked = await a.instance.setReplicationRoles(wanted, LIMIT);
+        const revoked = await a.instance.logins.setReplicationRoles(
+          wanted,
+          LIMIT,
+        );
         return revoked.length === 0 &&
           (await seen())[0].includes("pgraft_2_0_1");
       });
     }
     assertEquals(await seen(), [["pgraft_2_0_1"], [TWO]]);
-    assertEquals(await a.instance.setReplicationRoles(wanted, LIMIT), []);
+    assertEquals(
+      await a.instance.logins.setReplicationRoles(wanted, LIMIT),
+      [],
+    );
   }));

@@ -35,24 +35,24 @@ async function diverge(
   await writeRow(old, 1);
   const next = await kit.standby("b", old);
   await untilInstance("b has the row", () => hasReplayedAll(next, old));
-  await next.instance.render(STANDALONE);
+  await next.instance.files.render(STANDALONE);
   await next.instance.reload();
   await untilInstance(
     "the walreceiver is gone",
-    async () => (await next.instance.observe(LIMIT)).receiver === null,
+    async () => (await next.instance.status.observe(LIMIT)).receiver === null,
   );
-  await next.instance.setSlots(["pgraft_a"]);
-  await next.instance.createFillerHistory(6);
+  await next.instance.sessions.setSlots(["pgraft_a"]);
+  await next.instance.wal.createFillerHistory(6);
   await next.instance.promote(LIMIT);
   await writeRow(next, 2);
   await tail(old);
   await old.instance.stop("immediate");
-  await old.instance.render(STANDALONE);
+  await old.instance.files.render(STANDALONE);
   if (sealed) {
     await old.instance.start();
     await old.instance.stop("fast");
   }
-  const branch = await next.instance.history(6);
+  const branch = await next.instance.wal.history(6);
   assert(branch !== null);
   return { old, next, switchLsn: branch.switchLsn };
 }
@@ -62,7 +62,7 @@ function sourceOf(made: TestInstance): { host: string; port: number } {
 }
 
 async function follow({ old, next }: Pair): Promise<void> {
-  await old.instance.render(following(next, "a"));
+  await old.instance.files.render(following(next, "a"));
   await old.instance.start();
   await untilInstance("the old primary streams", () => isStreaming(old));
   await untilInstance("it has caught up", () => hasReplayedAll(old, next));
@@ -77,7 +77,7 @@ async function assertRewinds(pair: Pair): Promise<void> {
     ...LOGIN,
     timeoutMs: LIMIT_MS,
   };
-  assertEquals(await old.instance.rewind(options), { kind: "done" });
+  assertEquals(await old.instance.rejoin.rewind(options), { kind: "done" });
   await Deno.stat(`${old.dataDir}/standby.signal`);
   await follow(pair);
   assertEquals(await readRows(old), [1, 2]);
@@ -94,11 +94,11 @@ testRewind(
     withKit(async (kit) => {
       const pair = await diverge(kit, async (old) => {
         await writeRow(old, 3);
-        await old.instance.probe(LIMIT);
+        await old.instance.status.probe(LIMIT);
         await writeRow(old, 4);
       });
       const { old, switchLsn } = pair;
-      const lost = await old.instance.countDiscardedWal(switchLsn);
+      const lost = await old.instance.wal.countDiscardedWal(switchLsn);
       assertEquals(lost?.commits, 2);
       assert((lost?.bytes ?? 0) > 0);
       await assertRewinds(pair);
@@ -125,11 +125,15 @@ testRewind(
       }
       const source = sourceOf(next);
       assertEquals(
-        await old.instance.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS }),
+        await old.instance.rejoin.rewind({
+          source,
+          ...LOGIN,
+          timeoutMs: LIMIT_MS,
+        }),
         { kind: "done" },
       );
       assertEquals(
-        (await old.instance.countDiscardedWal(switchLsn))?.commits ?? 0,
+        (await old.instance.wal.countDiscardedWal(switchLsn))?.commits ?? 0,
         0,
       );
     }),
@@ -148,10 +152,13 @@ testRewind(
   "rewind() takes back probes alone, which change no page (R9, R29)",
   () =>
     withKit(async (kit) => {
-      const pair = await diverge(kit, (old) => old.instance.probe(LIMIT));
+      const pair = await diverge(
+        kit,
+        (old) => old.instance.status.probe(LIMIT),
+      );
       const { old, switchLsn } = pair;
       assertEquals(
-        (await old.instance.countDiscardedWal(switchLsn))?.commits,
+        (await old.instance.wal.countDiscardedWal(switchLsn))?.commits,
         0,
       );
       await assertRewinds(pair);
@@ -164,13 +171,13 @@ testRewind(
     withKit(async (kit) => {
       const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
       await next.instance.stop("fast");
-      const result = await old.instance.rewind({
+      const result = await old.instance.rejoin.rewind({
         ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
       });
       assertEquals(result.kind, "failed");
-      assertEquals((await old.instance.inspect()).kind, "present");
+      assertEquals((await old.instance.data.inspect()).kind, "present");
       await old.instance.start();
       assertEquals(await readRows(old), [1, 3]);
     }),
@@ -184,7 +191,7 @@ testRewind(
       const { old, next } = pair;
       await next.instance.checkpoint(LIMIT);
       const abort = new AbortController();
-      const running = old.instance.rewind({
+      const running = old.instance.rejoin.rewind({
         ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
@@ -196,9 +203,9 @@ testRewind(
       });
       abort.abort();
       assertEquals((await running).kind, "failed");
-      const state = await old.instance.inspect();
+      const state = await old.instance.data.inspect();
       assert(state.kind === "unusable" && /did not finish/.test(state.reason));
-      await old.instance.clone({
+      await old.instance.rejoin.clone({
         source: sourceOf(next),
         ...LOGIN,
         systemId: null,
@@ -206,7 +213,7 @@ testRewind(
       });
       await follow(pair);
       assertEquals(await readRows(old), [1, 2]);
-      await old.instance.dropOld();
+      await old.instance.data.dropOld();
       const names = (await Array.fromAsync(Deno.readDir(kit.root))).map((
         { name },
       ) => name);
@@ -223,13 +230,13 @@ testRewind(
       await old.instance.stop("fast");
       await next.instance.promote(LIMIT);
       await next.instance.checkpoint(LIMIT);
-      const result = await old.instance.rewind({
+      const result = await old.instance.rejoin.rewind({
         ...LOGIN,
         source: sourceOf(next),
         timeoutMs: LIMIT_MS,
       });
       assert(result.kind === "failed" && /clone/.test(result.why));
-      assertEquals((await old.instance.inspect()).kind, "present");
+      assertEquals((await old.instance.data.inspect()).kind, "present");
     }),
 );
 
@@ -238,14 +245,14 @@ testRewind(
   () =>
     withKit(async (kit) => {
       const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
-      const postmaster = await next.instance.postmaster();
+      const postmaster = await next.instance.processes.postmaster();
       assert(postmaster);
       const aborting = new AbortController();
       const { signal } = aborting;
       Deno.kill(postmaster.pid, "SIGSTOP");
       try {
         const source = sourceOf(next);
-        const rewinding = old.instance.rewind({
+        const rewinding = old.instance.rejoin.rewind({
           ...LOGIN,
           source,
           ...LIMIT,
@@ -253,11 +260,11 @@ testRewind(
         });
         await untilInstance(
           "it is seen",
-          async () => await old.instance.isOccupied(),
+          () => old.instance.processes.isOccupied(),
         );
         aborting.abort();
         assertEquals((await rewinding).kind, "failed");
-        assertEquals(await old.instance.isOccupied(), false);
+        assertEquals(old.instance.processes.isOccupied(), false);
       } finally {
         Deno.kill(postmaster.pid, "SIGCONT");
       }
@@ -267,12 +274,12 @@ testRewind(
 Deno.test("stopReceiving() ends a walreceiver that waits at the end of a timeline (T39)", () =>
   withKit(async (kit) => {
     const { old, next } = await diverge(kit, (one) => writeRow(one, 3));
-    await old.instance.render(following(next, "a"));
+    await old.instance.files.render(following(next, "a"));
     await old.instance.start();
     const receiver = async (): Promise<string | undefined> =>
-      (await old.instance.observe(LIMIT)).receiver?.status;
+      (await old.instance.status.observe(LIMIT)).receiver?.status;
     await untilInstance("it waits", async () => await receiver() === "waiting");
-    await old.instance.render(STANDALONE);
-    await old.instance.stopReceiving(LIMIT);
+    await old.instance.files.render(STANDALONE);
+    await old.instance.sessions.stopReceiving(LIMIT);
     assertEquals(await receiver(), undefined);
   }));

@@ -30,10 +30,13 @@ Deno.test("the server's log has a bound in size and number, loses no line, and g
       serverLog: { maxBytes: MAX_BYTES, files: 3 },
     });
     const log = join(made.options.runDir, "server.log");
-    assertEquals(await made.instance.rotateLog(), false);
+    assertEquals(await made.instance.serverLog.rotate(), false);
     for (let round = 0; round < 4; round++) {
       await chatter(made, round * 400, round * 400 + 399);
-      const turns = [made.instance.rotateLog(), made.instance.rotateLog()];
+      const turns = [
+        made.instance.serverLog.rotate(),
+        made.instance.serverLog.rotate(),
+      ];
       assertEquals(await Promise.all(turns), [true, false]);
       // What the server says by itself meanwhile, of a checkpoint for one, stands in it already.
       assertEquals(numbersIn(await Deno.readTextFile(log)), []);

@@ -1,31 +1,18 @@
-import {
-  NO_SLOT_SETTINGS,
-  SLOT_SYNC_MAJOR,
-  type SlotSettings,
-} from "../cluster/mod.ts";
-import type { InstanceContext } from "./instance_context.ts";
-import { tlsPaths } from "./tls.ts";
-import type {
-  InstanceOptions,
-  ServerFileSettings,
-  UpstreamConnection,
-} from "./types.ts";
-
-/** The credentials for connections to other members. */
-type Login = Pick<InstanceContext, "options" | "passFile" | "login">;
+import { join } from "node:path";
+import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
 const MIN_WAL_SENDERS = 10;
 /** pgraft keeps four connections and opens others for moments. */
 const MIN_RESERVED_CONNECTIONS = 5;
 
-/** Settings that pgraft owns, with the reason: they come from its configuration or keep its promises. */
-const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
-  ...["listen_addresses", "port"].map((name): [string, string] => [
-    name,
-    "it comes from pgraft's own address for PostgreSQL",
-  ]),
-  ...[
+/** Settings that pgraft owns, by the reason: they come from its configuration or keep its promises. */
+const OWNED: Readonly<Record<string, readonly string[]>> = {
+  "it comes from pgraft's own address for PostgreSQL": [
+    "listen_addresses",
+    "port",
+  ],
+  "pgraft decides where its files and sockets are": [
     "unix_socket_directories",
     "unix_socket_permissions",
     "unix_socket_group",
@@ -35,48 +22,36 @@ const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
     "ident_file",
     "external_pid_file",
     "cluster_name",
-  ].map((
-    name,
-  ): [string, string] => [
-    name,
-    "pgraft decides where its files and sockets are",
-  ]),
-  ...["primary_conninfo", "primary_slot_name", "promote_trigger_file"].map((
-    name,
-  ): [string, string] => [name, "pgraft decides who follows whom"]),
-  ...["synchronous_standby_names", "synchronous_commit"].map((
-    name,
-  ): [string, string] => [
-    name,
-    "it decides whether an acknowledged commit survives a failover; use synchronous_mode",
-  ]),
-  ...["fsync", "full_page_writes", "wal_log_hints"].map((
-    name,
-  ): [string, string] => [
-    name,
-    "without it a crash or a rejoin can lose data",
-  ]),
-  ...["lc_messages", "logging_collector", "log_destination"].map((
-    name,
-  ): [string, string] => [
-    name,
-    "pgraft keeps the server's log",
-  ]),
-  [
-    "restart_after_crash",
-    "a primary that crashed must be granted anew before it opens",
   ],
-  ...["hot_standby", "update_process_title"].map((name): [string, string] => [
-    name,
-    "pgraft needs it as it is to watch standbys",
-  ]),
-  ...["sync_replication_slots", "synchronized_standby_slots"].map((
-    name,
-  ): [string, string] => [
-    name,
-    "pgraft sets it while logical slots with failover = true exist",
-  ]),
-  ...[
+  "pgraft decides who follows whom": [
+    "primary_conninfo",
+    "primary_slot_name",
+    "promote_trigger_file",
+  ],
+  "it decides whether an acknowledged commit survives a failover; use synchronous_mode":
+    ["synchronous_standby_names", "synchronous_commit"],
+  "without it a crash or a rejoin can lose data": [
+    "fsync",
+    "full_page_writes",
+    "wal_log_hints",
+  ],
+  "pgraft keeps the server's log": [
+    "lc_messages",
+    "logging_collector",
+    "log_destination",
+  ],
+  "a primary that crashed must be granted anew before it opens": [
+    "restart_after_crash",
+  ],
+  "pgraft needs it as it is to watch standbys": [
+    "hot_standby",
+    "update_process_title",
+  ],
+  "pgraft sets it while logical slots with failover = true exist": [
+    "sync_replication_slots",
+    "synchronized_standby_slots",
+  ],
+  "recovery must reach the end of the log before a failover": [
     "restore_command",
     "recovery_min_apply_delay",
     "recovery_target",
@@ -87,41 +62,22 @@ const OWNED_REASONS: ReadonlyMap<string, string> = new Map([
     "recovery_target_time",
     "recovery_target_timeline",
     "recovery_target_xid",
-  ].map((
-    name,
-  ): [string, string] => [
-    name,
-    "recovery must reach the end of the log before a failover",
-  ]),
-  ...["wal_receiver_timeout", "wal_sender_timeout"].map((
-    name,
-  ): [string, string] => [name, "it follows from the cluster's stall_timeout"]),
-  ...["wal_receiver_status_interval", "wal_retrieve_retry_interval"].map((
-    name,
-  ): [string, string] => [name, "the detection of failures is built on it"]),
-]);
+  ],
+  "it follows from the cluster's stall_timeout": [
+    "wal_receiver_timeout",
+    "wal_sender_timeout",
+  ],
+  "the detection of failures is built on it": [
+    "wal_receiver_status_interval",
+    "wal_retrieve_retry_interval",
+  ],
+};
 
-/**
- * Says why users cannot set a parameter.
- *
- * @param name The parameter, in any case.
- * @returns The reason, or null when it is theirs to set.
- *
- * @example Usage
- * ```ts
- * import { ownedReason } from "./settings.ts";
- *
- * if (ownedReason("work_mem") !== null) throw new Error("It is the users'");
- * if (ownedReason("FSYNC") === null) throw new Error("It is pgraft's");
- * ```
- */
+/** Says why users cannot set a parameter; null if they can. */
 export function ownedReason(name: string): string | null {
-  return OWNED_REASONS.get(name.toLowerCase()) ?? null;
-}
-
-function atLeast(least: number, given: string | undefined): string {
-  const value = Number(given);
-  return given !== undefined && value > least ? given : String(least);
+  return Object.entries(OWNED).find(([, names]) =>
+    names.includes(name.toLowerCase())
+  )?.[0] ?? null;
 }
 
 /** The user's parameters, and the minimum limits from pg_control (T30). */
@@ -170,6 +126,10 @@ function defaultLimits(major: number): Map<string, number> {
 function standingSettings(
   given: ReadonlyMap<string, string>,
 ): Map<string, string> {
+  const atLeast = (name: string, least: number): [string, string] => {
+    const value = given.get(name) ?? "";
+    return [name, Number(value) > least ? value : String(least)];
+  };
   return new Map([
     ["wal_level", given.get("wal_level") === "logical" ? "logical" : "replica"],
     ["hot_standby", "on"],
@@ -185,42 +145,9 @@ function standingSettings(
     // R24
     ["restart_after_crash", "off"],
     ["recovery_target_timeline", "latest"],
-    ["max_wal_senders", atLeast(MIN_WAL_SENDERS, given.get("max_wal_senders"))],
-    [
-      "max_replication_slots",
-      atLeast(MIN_WAL_SENDERS, given.get("max_replication_slots")),
-    ],
-    [
-      "superuser_reserved_connections",
-      atLeast(
-        MIN_RESERVED_CONNECTIONS,
-        given.get("superuser_reserved_connections"),
-      ),
-    ],
-  ]);
-}
-
-/** The settings that pgraft passes on the command line, where ALTER SYSTEM cannot override them (R27). */
-export function commandLineSettings(
-  options: InstanceOptions,
-  given: UserParameters,
-  files: {
-    readonly hbaFile: string;
-    readonly identFile: string;
-    readonly socketDirs: readonly string[];
-  },
-): Map<string, string> {
-  return new Map([
-    ...fixedSettings(given),
-    ["hba_file", files.hbaFile],
-    ["ident_file", files.identFile],
-    ["listen_addresses", options.listen.host],
-    ["port", String(options.listen.port)],
-    [
-      "unix_socket_directories",
-      files.socketDirs.map((dir) => `"${dir}"`).join(", "),
-    ],
-    ["cluster_name", options.clusterName],
+    atLeast("max_wal_senders", MIN_WAL_SENDERS),
+    atLeast("max_replication_slots", MIN_WAL_SENDERS),
+    atLeast("superuser_reserved_connections", MIN_RESERVED_CONNECTIONS),
   ]);
 }
 
@@ -241,38 +168,8 @@ export function conninfo(parts: Readonly<Record<string, string>>): string {
     .join(" ");
 }
 
-/** How long a clone or a rewind outlasts a silent network. */
-const TOOL_TIMEOUT_MS = 10_000;
-
-/** How this node reaches another PostgreSQL as its replication role. */
-export function upstreamConninfo(
-  { options, passFile, login }: Login,
-  upstream: Omit<UpstreamConnection, "slotName">,
-  timeoutMs = TOOL_TIMEOUT_MS,
-): Record<string, string> {
-  return {
-    host: upstream.host,
-    port: String(upstream.port),
-    user: login.user,
-    passfile: passFile,
-    application_name: upstream.applicationName,
-    connect_timeout: "2",
-    keepalives_idle: "2",
-    keepalives_interval: "1",
-    // On Linux this also limits the unanswered keepalives.
-    tcp_user_timeout: String(timeoutMs),
-    ...options.tls
-      ? {
-        sslmode: "verify-full",
-        channel_binding: "require",
-        sslrootcert: tlsPaths(options).ca,
-      }
-      : {},
-  };
-}
-
 /** Values as PostgreSQL shows them, so that they can be compared. */
-const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
+export const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["restore_command", ""],
   ["synchronous_commit", "on"],
   // A standby's feedback must not wait for the default 10 s (T7).
@@ -293,51 +190,14 @@ export const OWNED_NAMES: readonly string[] = [
   ...STEADY_SETTINGS.map(([name]) => name),
 ];
 
-/** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
-export function ownedSettings(
-  context: Login & Pick<InstanceContext, "parameters">,
-  config: ServerFileSettings,
-): Map<string, string> {
-  const { upstream, stallTimeoutMs, slots = NO_SLOT_SETTINGS } = config;
-  const sendsFeedback = slots.sendsFeedback ||
-    TRUE.test(context.parameters.current.get("hot_standby_feedback") ?? "");
-  const canSync = context.options.binaries.major >= SLOT_SYNC_MAJOR;
-  // Only the worker that copies slots uses it. It is always there, because a change would end the stream.
-  const database = canSync ? { dbname: "postgres" } : {};
-  return new Map([
-    [
-      "primary_conninfo",
-      upstream === null ? "" : conninfo({
-        ...upstreamConninfo(context, upstream, stallTimeoutMs),
-        ...database,
-      }),
-    ],
-    ["primary_slot_name", upstream?.slotName ?? ""],
-    ["synchronous_standby_names", config.synchronousStandbyNames],
-    ["wal_receiver_timeout", showDuration(stallTimeoutMs)],
-    // The standby gives up first, so that its report decides (R40).
-    ["wal_sender_timeout", showDuration(2 * stallTimeoutMs)],
-    ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
-    ...STEADY_SETTINGS,
-    ...canSync ? slotParameters(slots) : [],
-  ]);
-}
-
 /** PostgreSQL's spellings of a true value. */
-const TRUE = /^(?:on|t|tr|tru|true|y|ye|yes|1)$/i;
+export const TRUE_SETTING = /^(?:on|t|tr|tru|true|y|ye|yes|1)$/i;
 
 /** A duration as PostgreSQL shows it: in the largest unit that divides it. */
-function showDuration(ms: number): string {
+export function showDuration(ms: number): string {
   const units = [[3_600_000, "h"], [60_000, "min"], [1000, "s"]] as const;
   const [size, unit] = units.find(([size]) => ms % size === 0) ?? [1, "ms"];
   return `${ms / size}${unit}`;
-}
-
-function slotParameters(slots: SlotSettings): [string, string][] {
-  return [
-    ["sync_replication_slots", slots.syncs ? "on" : "off"],
-    ["synchronized_standby_slots", slots.standbySlots],
-  ];
 }
 
 /** Defaults that users may override. */
@@ -383,3 +243,25 @@ export function mergeAutoConf(
 }
 
 const AUTO_CONF_MARK = "# Owned by pgraft, which undoes changes:";
+/** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
+export function tlsPaths(
+  { runDir }: Pick<InstanceOptions, "runDir">,
+): TlsFiles {
+  const directory = join(runDir, "tls");
+  return {
+    cert: join(directory, "server.crt"),
+    key: join(directory, "server.key"),
+    ca: join(directory, "ca.crt"),
+  };
+}
+
+/** PostgreSQL removes WAL only at a checkpoint, so this much must stay free for the WAL until then. */
+const MARGIN_BYTES = 2 ** 31;
+
+/** How much WAL slots may keep (R41): half of the room, and nearly all of it for a standby that commits depend on. */
+export function retentionBytes(roomBytes: number, neededBytes: number): number {
+  const half = roomBytes / 2;
+  return neededBytes < half / 2
+    ? half
+    : Math.max(half, Math.min(0.9 * roomBytes, roomBytes - MARGIN_BYTES));
+}

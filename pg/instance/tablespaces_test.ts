@@ -17,7 +17,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { locationsOf, mapTablespaces } from "./disk.ts";
-import type { CloneOptions } from "./types.ts";
+import type { CloneOptions } from "./rejoin.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(
@@ -31,7 +31,7 @@ async function withSpace(
     "create table public.t (id int) tablespace space",
   );
   await source.instance.query("insert into public.t values (7)");
-  await source.instance.setSlots(["pgraft_b"]);
+  await source.instance.sessions.setSlots(["pgraft_b"]);
   return { source, location };
 }
 
@@ -68,7 +68,7 @@ async function streams(
   made: TestInstance,
   source: TestInstance,
 ): Promise<void> {
-  await made.instance.render(following(source, "b"));
+  await made.instance.files.render(following(source, "b"));
   await made.instance.start();
   await untilInstance("it streams", () => isStreaming(made));
   await untilInstance("it has caught up", () => hasReplayedAll(made, source));
@@ -81,24 +81,24 @@ longTest(
       const { source, location } = await withSpace(kit);
       const before = await namesIn(location);
       const copy = await bare(kit, "b");
-      await copy.instance.clone(cloneFrom(source));
+      await copy.instance.rejoin.clone(cloneFrom(source));
       const [first = ""] = await locationsOf(copy.dataDir);
       assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
       await streams(copy, source);
       await source.instance.query("insert into public.t values (8)");
       await untilInstance("it has the row", () => hasReplayedAll(copy, source));
       await copy.instance.stop("fast");
-      await copy.instance.clone(cloneFrom(source));
+      await copy.instance.rejoin.clone(cloneFrom(source));
       const [second = ""] = await locationsOf(copy.dataDir);
       assert(second !== first && await pathExists(first));
       await streams(copy, source);
-      await copy.instance.dropOld();
+      await copy.instance.data.dropOld();
       assertEquals(await pathExists(first), false);
       assertEquals(await readRows(copy), [7, 8]);
       await copy.instance.stop("fast");
       // One that is torn leaves what was there.
       await assertRejects(() =>
-        copy.instance.clone(cloneFrom(source, () => half(source)))
+        copy.instance.rejoin.clone(cloneFrom(source, () => half(source)))
       );
       assertEquals(await locationsOf(copy.dataDir), [second]);
       await streams(copy, source);
@@ -118,7 +118,7 @@ Deno.test({
     withKit(async (kit) => {
       const { source } = await withSpace(kit);
       const copy = await kit.make("b");
-      await copy.instance.clone(cloneFrom(source));
+      await copy.instance.rejoin.clone(cloneFrom(source));
       await streams(copy, source);
       assertEquals(await readRows(copy), [7]);
     }),
@@ -142,16 +142,16 @@ Deno.test("a free place is taken, and what this node's own copy left unfinished 
       );
     };
     await left(`${copy.dataDir}.pgraft-new`);
-    await copy.instance.clone(cloneFrom(source, again));
+    await copy.instance.rejoin.clone(cloneFrom(source, again));
     assertEquals(await locationsOf(copy.dataDir), [location]);
-    await copy.instance.render(STANDALONE);
+    await copy.instance.files.render(STANDALONE);
     await copy.instance.start();
     assertEquals(await readRows(copy), [7]);
     await copy.instance.stop("fast");
     await Deno.remove(location, { recursive: true });
     // Another node's is that node's.
     await left("/elsewhere/pg.pgraft-new");
-    await copy.instance.clone(cloneFrom(source, again));
+    await copy.instance.rejoin.clone(cloneFrom(source, again));
     const [own = ""] = await locationsOf(copy.dataDir);
     assertMatch(own, /\/space\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));

@@ -9,7 +9,7 @@ import {
 const SEGMENT_BYTES = 1024 * 1024;
 
 async function endOf({ instance }: TestInstance): Promise<number> {
-  const { flushLsn } = await instance.observe({ timeoutMs: 5000 });
+  const { flushLsn } = await instance.status.observe({ timeoutMs: 5000 });
   assert(flushLsn !== null);
   return flushLsn;
 }
@@ -24,13 +24,13 @@ Deno.test("a server has log for others from behind its last gap on", () =>
     }
     await writeRow(made, 5);
     const endLsn = await endOf(made);
-    const oldestLsn = await instance.oldestLog(endLsn);
+    const oldestLsn = await instance.wal.oldestLog(endLsn);
     assert(oldestLsn !== null && oldestLsn <= endLsn - 4 * SEGMENT_BYTES);
     const [file] = await instance.query<{ name: string }>(
       `select pg_walfile_name(pg_current_wal_lsn() - 2 * ${SEGMENT_BYTES}) as name`,
     );
     await Deno.remove(join(dataDir, "pg_wal", file?.name ?? ""));
     const last = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
-    assertEquals(await instance.oldestLog(endLsn), last - SEGMENT_BYTES);
-    assertEquals(await instance.oldestLog(2 ** 50), null);
+    assertEquals(await instance.wal.oldestLog(endLsn), last - SEGMENT_BYTES);
+    assertEquals(await instance.wal.oldestLog(2 ** 50), null);
   }));

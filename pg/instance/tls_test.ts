@@ -15,7 +15,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { checkPostgresConfig } from "./config_check.ts";
+import { checkPostgresConfig } from "./checks.ts";
 import { InstanceError } from "./errors.ts";
 
 interface Certificates {
@@ -119,14 +119,14 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
       };
       const stranger = await kit.make("c", { tls: other });
       const refused = await assertRejects(
-        () => stranger.instance.clone(clone),
+        () => stranger.instance.rejoin.clone(clone),
         InstanceError,
       );
       assertMatch(refused.message, /certificate verify failed/);
     }
 
     // Who does not ask for TLS is not let in, whatever the users' rules say.
-    await a.instance.render({ ...STANDALONE, hba: "open" });
+    await a.instance.files.render({ ...STANDALONE, hba: "open" });
     await a.instance.reload();
     for (const database of ["postgres", "template1"]) {
       const sql = postgres({
@@ -144,19 +144,19 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
 
     if (!PROGRAMS.hasRewind) return;
     await b.instance.stop("fast");
-    await b.instance.render(STANDALONE);
+    await b.instance.files.render(STANDALONE);
     await b.instance.start();
     await b.instance.promote({ timeoutMs: LIMIT_MS });
     await writeRow(b, 2);
     await b.instance.stop("fast");
     await a.instance.checkpoint({ timeoutMs: LIMIT_MS });
-    const rewound = await b.instance.rewind({
+    const rewound = await b.instance.rejoin.rewind({
       source,
       ...LOGIN,
       timeoutMs: LIMIT_MS,
     });
     assertEquals(rewound, { kind: "done" });
-    await b.instance.render(following(a, "b"));
+    await b.instance.files.render(following(a, "b"));
     await b.instance.start();
     await untilInstance(
       "b streams over TLS again",
@@ -183,7 +183,7 @@ Deno.test("a renewed certificate is taken without a restart", () =>
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours");
     const a = await kit.primary("a", { tls });
-    const start = await a.instance.postmaster();
+    const start = await a.instance.processes.postmaster();
     const b = await kit.standby("b", a, { tls });
     const renewed = await certificates(kit, "renewed");
     for (const file of ["cert", "key", "ca"] as const) {
@@ -191,12 +191,12 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     }
     await a.instance.keepClosed();
     await b.instance.keepClosed();
-    await a.instance.endWalSenders(["b"]);
+    await a.instance.sessions.endWalSenders(["b"]);
     await untilInstance(
       "b streams from the renewed server",
       async () => (await replicationOf(a)).includes("b true"),
     );
-    assertEquals(await a.instance.postmaster(), start);
+    assertEquals(await a.instance.processes.postmaster(), start);
 
     // Half of a renewal would keep the server from its next start.
     const half = await certificates(kit, "half");
@@ -217,9 +217,8 @@ Deno.test("a certificate that cannot be used is refused with its setting", () =>
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
-    const made = await kit.make("a", { tls });
     const error = await assertRejects(
-      () => made.instance.inspect(),
+      () => kit.make("a", { tls }),
       InstanceError,
     );
     assertMatch(
@@ -228,7 +227,7 @@ Deno.test("a certificate that cannot be used is refused with its setting", () =>
     );
     await Deno.remove(tls.ca);
     const missing = await assertRejects(
-      () => made.instance.inspect(),
+      () => kit.make("a", { tls }),
       InstanceError,
     );
     assertMatch(missing.message, /^tls_ca in .*No such file.*correct/);

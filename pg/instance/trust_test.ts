@@ -29,7 +29,7 @@ async function loginAs(
   database = "postgres",
   connection: Record<string, string> = {},
 ): Promise<postgres.Sql> {
-  await made.instance.render({ ...STANDALONE, hba: "open" });
+  await made.instance.files.render({ ...STANDALONE, hba: "open" });
   await made.instance.reload();
   const sql = postgres({
     host: "127.0.0.1",
@@ -74,12 +74,12 @@ Deno.test("no session of the agent runs a function that others made in public, o
          return query select pg_catalog.unnest($1);
        end $$`,
     );
-    await a.instance.observe(LIMIT);
+    await a.instance.status.observe(LIMIT);
     await untilInstance(
       "the standby has the function",
       () => hasReplayedAll(b, a),
     );
-    await b.instance.observe(LIMIT);
+    await b.instance.status.observe(LIMIT);
     assertEquals(await isSuperuser(a, "bob"), false);
     const left = (await Array.fromAsync(Deno.readDir(b.options.runDir))).map((
       { name },
@@ -160,7 +160,7 @@ Deno.test("a statement that the agent gave up does not wait on for a lock of oth
     const members = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
     await assertRejects(
       () =>
-        instance.setReplicationRoles(members, {
+        instance.logins.setReplicationRoles(members, {
           timeoutMs: 500,
         }),
       InstanceError,
@@ -185,8 +185,11 @@ Deno.test("a role with REPLICATION does not take the names of members' slots (T2
     await mallory`select pg_create_logical_replication_slot('pgraft_2', 'pgoutput')`;
     await mallory`select pg_create_physical_replication_slot('pgraft_3', true, true)`;
     const names = ["pgraft_2", "pgraft_3"];
-    await a.instance.setSlots(names);
-    assertEquals((await a.instance.observe(LIMIT)).slots.toSorted(), names);
+    await a.instance.sessions.setSlots(names);
+    assertEquals(
+      (await a.instance.status.observe(LIMIT)).slots.toSorted(),
+      names,
+    );
   }));
 
 Deno.test("endSessions() ends a client that calls itself as the agent's sessions do (R22)", (t) =>
@@ -200,11 +203,11 @@ Deno.test("endSessions() ends a client that calls itself as the agent's sessions
     await mallory`select set_config('application_name', ${
       own?.name ?? ""
     }, false)`;
-    assertEquals((await a.instance.observe(LIMIT)).sessions, 1);
+    assertEquals((await a.instance.status.observe(LIMIT)).sessions, 1);
     const busy = mallory`select pg_sleep(1000)`.catch((error) => error.code);
-    await a.instance.render(STANDALONE);
+    await a.instance.files.render(STANDALONE);
     await a.instance.reload();
-    assertEquals(await a.instance.endSessions(LIMIT), 0);
+    assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
     assertEquals(["57P01", "CONNECTION_CLOSED"].includes(await busy), true);
     await t.step(
       "and one that runs SQL in a replication connection",
@@ -225,9 +228,9 @@ async function endsWalSenderWithSql(
     replication: "database",
   });
   await cdc.unsafe("create temp table written ()");
-  assertEquals((await a.instance.observe(LIMIT)).sessions, 1);
-  assertEquals(await a.instance.endSessions(LIMIT), 0);
-  assertEquals((await a.instance.observe(LIMIT)).replication, []);
+  assertEquals((await a.instance.status.observe(LIMIT)).sessions, 1);
+  assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
+  assertEquals((await a.instance.status.observe(LIMIT)).replication, []);
 }
 
 async function endsLoginAsArchiver(a: TestInstance): Promise<void> {
@@ -242,6 +245,6 @@ async function endsLoginAsArchiver(a: TestInstance): Promise<void> {
     pidsIn(a.dataDir).filter((pid) => /authentication/.test(titleOf(pid)))
       .length;
   assertEquals(logins(), 1);
-  assertEquals(await a.instance.endSessions(LIMIT), 0);
+  assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
   assertEquals(logins(), 0);
 }

@@ -1,27 +1,20 @@
 import { cp } from "node:fs/promises";
 import { join } from "node:path";
 import { listNames, pathExists, removeIfThere } from "../../base/mod.ts";
-import { writeBackup } from "./backup_copy.ts";
-import { listBackup, streamBackup } from "./backup_source.ts";
+import { writeBackup } from "./backup_stream.ts";
 import type { Binaries } from "./binaries.ts";
-import { checkStopped } from "./clone.ts";
-import { diskFreeBytes } from "./disk.ts";
-import { InstanceError, makePrivate, renameDurably } from "./errors.ts";
-import { killProcessesIn } from "./initialize.ts";
-import { inspectDataDir } from "./inspect.ts";
+import { listBackup, totalBytesOf } from "./copying.ts";
 import {
-  type InstanceContext,
-  prepareInstanceContext,
-} from "./instance_context.ts";
-import { runCommand } from "./processes.ts";
-import { writeStandbySignal } from "./render.ts";
-import { stopPostmaster } from "./stop.ts";
-import {
+  type DataDir,
   type InstanceOptions,
-  type PresentData,
+  UPGRADE_MARK_FILE,
   type UpgradeMark,
-  writeUpgradeMark,
-} from "./types.ts";
+  writeStandbySignal,
+} from "./data_dir.ts";
+import { makePrivate, renameDurably, writeDurably } from "./disk.ts";
+import { InstanceError } from "./errors.ts";
+import { createInstance, type Instance } from "./instance.ts";
+import { CLOCK, killProcessesIn, runCommand } from "./processes.ts";
 
 /** pg_upgrade needs a clean shutdown, whose checkpoint may be long. */
 const STOP_TIMEOUT_MS = 3_600_000;
@@ -50,70 +43,264 @@ const AS_COPY = [
   "huge_pages=off",
 ];
 
-/** A major upgrade of a running primary's data. Disposal removes the copies that were not put in place. */
-export interface DataUpgrade extends AsyncDisposable {
-  /** Upgrades a copy while the server runs, and returns how long the two steps took. */
-  rehearse(): Promise<{ readonly copyMs: number; readonly upgradeMs: number }>;
-  /** Shuts the server down cleanly. */
-  stop(): Promise<void>;
-  /** Puts upgraded data in the place of the stopped server's, and returns where the old data is kept. */
-  replace(from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">): Promise<string>;
+/** The version that an upgrade leads to. */
+interface UpgradeTarget {
+  /** The new programs. */
+  readonly binaries: Binaries;
+  /** More options of initdb. Up to version 15, pg_upgrade needs the old locale from them. */
+  readonly initdbOptions: readonly string[];
+  /** Ends the upgrade early. */
+  readonly signal: AbortSignal;
 }
 
 /**
  * Checks and prepares all that needs no downtime.
  *
- * @param options The instance, with its old programs.
- * @param target The new version.
- * @returns The upgrade.
  * @throws {InstanceError} When the data cannot be upgraded.
  */
 export async function prepareDataUpgrade(
   options: InstanceOptions,
   target: UpgradeTarget,
 ): Promise<DataUpgrade> {
-  await using held = new AsyncDisposableStack();
-  const context = await prepareInstanceContext(options, () => {});
-  held.defer(() => context.connections.drop());
-  const lock = held.use(
-    await Deno.open(join(context.runDir, "upgrade.lock"), {
-      create: true,
-      write: true,
-    }),
-  );
-  if (!await lock.tryLock(true)) {
-    throw new InstanceError(
-      "bad_directory",
-      `Another upgrade of "${context.dataDir}" runs: wait for it`,
-    );
+  const upgrade = new DataUpgrade(await createInstance(options), target);
+  try {
+    await upgrade.prepare();
+    return upgrade;
+  } catch (error) {
+    await upgrade[Symbol.asyncDispose]();
+    throw error;
   }
-  await checkPrograms(options, target);
-  const data = await upgradableData(context);
-  const workDir = `${context.dataDir}.pgraft-upgrade`;
-  const [newDir, copyDir] = [join(workDir, "new"), join(workDir, "copy")];
-  const site = { context, target, data, workDir, newDir, copyDir };
-  await clearCopies(site);
-  await removeIfThere(workDir);
-  await checkSpace(context, 1);
-  await makePrivate(workDir);
-  held.defer(() => clearCopies(site));
-  await initializeTarget(site);
-  const kept = held.move();
-  return {
-    rehearse: () => rehearse(site),
-    stop: () => stopPostmaster(context, "fast", { timeoutMs: STOP_TIMEOUT_MS }),
-    replace: (from) => replace(site, from),
-    [Symbol.asyncDispose]: () => kept.disposeAsync(),
-  };
 }
 
-function keptDirOf({ dataDir, options }: InstanceContext): string {
-  return `${dataDir}.pg${options.binaries.major}`;
+/** A major upgrade of a running primary's data. Disposal removes the copies that were not put in place. */
+export class DataUpgrade {
+  readonly #instance: Instance;
+  readonly #data: DataDir;
+  readonly #target: UpgradeTarget;
+  readonly #held = new AsyncDisposableStack();
+  /** Holds the two directories below, and pg_upgrade's reports after a failure. */
+  readonly #workDir: string;
+  readonly #newDir: string;
+  /** The copy of the old data for a rehearsal. */
+  readonly #copyDir: string;
+  /** Where the old data stays after the upgrade. */
+  readonly #keptDir: string;
+  #systemId = "";
+
+  constructor(instance: Instance, target: UpgradeTarget) {
+    const { path, options } = this.#data = instance.data;
+    this.#instance = instance;
+    this.#target = target;
+    this.#workDir = `${path}.pgraft-upgrade`;
+    this.#newDir = join(this.#workDir, "new");
+    this.#copyDir = join(this.#workDir, "copy");
+    this.#keptDir = `${path}.pg${options.binaries.major}`;
+    this.#held.defer(() => instance.close());
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#held.disposeAsync();
+  }
+
+  /** Makes the empty database of the new version, and checks that it accepts the old configuration. */
+  async prepare(): Promise<void> {
+    const { path, runDir, options } = this.#data;
+    const { binaries, initdbOptions } = this.#target;
+    const newDir = this.#newDir;
+    const lock = this.#held.use(
+      await Deno.open(join(runDir, "upgrade.lock"), {
+        create: true,
+        write: true,
+      }),
+    );
+    if (!await lock.tryLock(true)) {
+      throw new InstanceError(
+        "bad_directory",
+        `Another upgrade of "${path}" runs: wait for it`,
+      );
+    }
+    await checkPrograms(options.binaries, binaries);
+    const state = await this.#data.inspect();
+    if (state.kind !== "present") {
+      throw new InstanceError(
+        "unreadable_data",
+        state.kind === "empty"
+          ? `"${path}" is empty: correct data_dir in [postgresql]`
+          : state.reason,
+      );
+    }
+    if ((await listNames(join(path, "pg_tblspc"))).length > 0) {
+      throw new InstanceError(
+        "bad_directory",
+        `"${path}" has tablespaces, which the old and the new data would share: move their objects to pg_default and drop them`,
+      );
+    }
+    if (await pathExists(this.#keptDir)) {
+      throw new InstanceError(
+        "bad_directory",
+        `"${this.#keptDir}" exists, and the old data needs that name: move it away`,
+      );
+    }
+    this.#systemId = state.systemId;
+    await this.#clearCopies();
+    await removeIfThere(this.#workDir);
+    await checkSpace(this.#data, 1);
+    await makePrivate(this.#workDir);
+    this.#held.defer(() => this.#clearCopies());
+    const noChecksums = binaries.major < 18 ? [] : ["--no-data-checksums"];
+    await this.#run(binaries, "initdb", [
+      `--pgdata=${newDir}`,
+      `--username=${options.superuser}`,
+      "--encoding=UTF8",
+      ...initdbOptions,
+      `--wal-segsize=${state.segmentBytes / MIB}`,
+      ...state.hasChecksums ? ["--data-checksums"] : noChecksums,
+    ]);
+    for (const name of await listNames(path)) {
+      if (CARRIED_OVER.test(name)) {
+        await cp(join(path, name), join(newDir, name), {
+          recursive: true,
+          dereference: true,
+        });
+      }
+    }
+    await this.#run(binaries, "postgres", ["-C", "port", "-D", newDir]);
+  }
+
+  /** Keeps only the reports that a failed pg_upgrade refers to. */
+  async #clearCopies(): Promise<void> {
+    const newDir = this.#newDir;
+    await killProcessesIn(this.#copyDir);
+    await killProcessesIn(newDir);
+    if (!await pathExists(join(newDir, REPORTS))) {
+      return await removeIfThere(this.#workDir);
+    }
+    await removeIfThere(this.#copyDir);
+    for (const name of await listNames(newDir)) {
+      if (name !== REPORTS) await removeIfThere(join(newDir, name));
+    }
+  }
+
+  /** Upgrades a copy while the server runs, and returns how long the two steps took. */
+  async rehearse(): Promise<
+    { readonly copyMs: number; readonly upgradeMs: number }
+  > {
+    const data = this.#data;
+    const copyDir = this.#copyDir;
+    await checkSpace(data, 2);
+    const startMs = CLOCK.nowMs();
+    await makePrivate(copyDir);
+    const backup = this.#instance.backup().pipeThrough(
+      new TransformStream<Uint8Array, Uint8Array>(),
+      { signal: this.#target.signal },
+    );
+    await writeBackup(data, copyDir, backup, {
+      systemId: this.#systemId,
+      from: data.path,
+    });
+    // Replays the copy and shuts it down. Single-user mode starts no worker that could reach other servers.
+    await removeIfThere(join(copyDir, "standby.signal"));
+    await this.#run(data.options.binaries, "postgres", [
+      "--single",
+      "-D",
+      copyDir,
+      ...asFlags(AS_COPY),
+      "postgres",
+    ]);
+    const copiedMs = CLOCK.nowMs();
+    await this.#runPgUpgrade(copyDir, AS_COPY);
+    return { copyMs: copiedMs - startMs, upgradeMs: CLOCK.nowMs() - copiedMs };
+  }
+
+  /** Shuts the server down cleanly. */
+  stop(): Promise<void> {
+    return this.#instance.stop("fast", { timeoutMs: STOP_TIMEOUT_MS });
+  }
+
+  /** Puts upgraded data in the place of the stopped server's, and returns where the old data is kept. */
+  async replace(
+    from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">,
+  ): Promise<string> {
+    const { path } = this.#data;
+    const newDir = this.#newDir;
+    this.#data.requireStopped("upgrade");
+    // pg_upgrade refuses a standby. It starts the server without a TCP port, so no client reaches it (R25).
+    await removeIfThere(join(path, "standby.signal"));
+    try {
+      await this.#runPgUpgrade(path, ALONE);
+    } finally {
+      await writeStandbySignal(path);
+      // An interrupted pg_upgrade leaves its server running.
+      await this.#instance.stop("fast");
+    }
+    await writeStandbySignal(newDir);
+    const mark: UpgradeMark = {
+      ...from,
+      systemId: this.#systemId,
+      upgradedAtMs: Date.now(),
+    };
+    await writeDurably(
+      join(newDir, UPGRADE_MARK_FILE),
+      `${JSON.stringify(mark)}\n`,
+    );
+    try {
+      await renameDurably(path, this.#keptDir);
+      await renameDurably(newDir, path);
+    } finally {
+      if (!await pathExists(path)) await renameDurably(this.#keptDir, path);
+    }
+    return this.#keptDir;
+  }
+
+  /** pg_upgrade copies the files, so the old directory stays usable. */
+  async #runPgUpgrade(
+    oldDir: string,
+    oldSettings: readonly string[],
+  ): Promise<void> {
+    const { options, socketDir } = this.#data;
+    const { binaries } = this.#target;
+    // Its servers have only a socket, whose name must differ from that of the node's server.
+    const port = options.listen.port === 1 ? 2 : 1;
+    await this.#run(binaries, "pg_upgrade", [
+      `--old-bindir=${options.binaries.dir}`,
+      `--new-bindir=${binaries.dir}`,
+      `--old-datadir=${oldDir}`,
+      `--new-datadir=${this.#newDir}`,
+      `--old-port=${port}`,
+      `--new-port=${port}`,
+      `--old-options=${asFlags(oldSettings).join(" ")}`,
+      `--new-options=${asFlags(AS_COPY).join(" ")}`,
+      `--socketdir=${socketDir}`,
+      `--username=${options.superuser}`,
+      `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
+    ]);
+  }
+
+  async #run(
+    { dir }: Binaries,
+    name: string,
+    args: readonly string[],
+  ): Promise<void> {
+    const program = join(dir, name);
+    const { code, stdout, stderr } = await runCommand(program, args, {
+      signal: this.#target.signal,
+      timeoutMs: STEP_TIMEOUT_MS,
+      directory: this.#workDir,
+    });
+    if (code === 0) return;
+    const lines = `${stdout}\n${stderr}`.split("\n").filter((line) =>
+      line.trim() !== "" && !line.endsWith(" ok")
+    );
+    throw new InstanceError(
+      "command_failed",
+      [`${program} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"),
+    );
+  }
 }
 
 async function checkPrograms(
-  { binaries: old }: InstanceOptions,
-  { binaries }: UpgradeTarget,
+  old: Binaries,
+  binaries: Binaries,
 ): Promise<void> {
   if (binaries.major <= old.major) {
     throw new InstanceError(
@@ -135,224 +322,22 @@ async function checkPrograms(
   }
 }
 
-async function upgradableData(context: InstanceContext): Promise<PresentData> {
-  const { dataDir } = context;
-  const data = await inspectDataDir(context);
-  if (data.kind !== "present") {
-    throw new InstanceError(
-      "unreadable_data",
-      data.kind === "empty"
-        ? `"${dataDir}" is empty: correct data_dir in [postgresql]`
-        : data.reason,
-    );
-  }
-  if ((await listNames(join(dataDir, "pg_tblspc"))).length > 0) {
-    throw new InstanceError(
-      "bad_directory",
-      `"${dataDir}" has tablespaces, which the old and the new data would share: move their objects to pg_default and drop them`,
-    );
-  }
-  if (await pathExists(keptDirOf(context))) {
-    throw new InstanceError(
-      "bad_directory",
-      `"${
-        keptDirOf(context)
-      }" exists, and the old data needs that name: move it away`,
-    );
-  }
-  return data;
-}
-
-/** A full disk would stop the primary. */
-async function checkSpace(
-  context: InstanceContext,
-  copies: number,
-): Promise<void> {
-  const { files } = await listBackup(context.dataDir);
-  const needBytes = SPARE_BYTES +
-    copies * files.reduce((sum, { bytes }) => sum + bytes, 0);
-  const freeBytes = await diskFreeBytes(context) ?? 0;
-  if (freeBytes >= needBytes) return;
-  const [need, free] = [needBytes, freeBytes].map((one) =>
-    Math.round(one / MIB)
-  );
-  throw new InstanceError(
-    "disk_full",
-    `The upgrade needs ${need} MB beside "${context.dataDir}", and ${free} MB are free: free some space`,
-  );
-}
-
-/** Keeps only the reports that a failed pg_upgrade refers to. */
-async function clearCopies(
-  { context, workDir, newDir, copyDir }: UpgradeSite,
-): Promise<void> {
-  await killProcessesIn(context, copyDir);
-  await killProcessesIn(context, newDir);
-  if (!await pathExists(join(newDir, REPORTS))) {
-    await removeIfThere(workDir);
-    return;
-  }
-  await removeIfThere(copyDir);
-  for (const name of await listNames(newDir)) {
-    if (name !== REPORTS) await removeIfThere(join(newDir, name));
-  }
-}
-
-async function rehearse(
-  site: UpgradeSite,
-): ReturnType<DataUpgrade["rehearse"]> {
-  const { context, target: { signal }, data: { systemId }, copyDir } = site;
-  const { clock, dataDir } = context;
-  await checkSpace(context, 2);
-  const startMs = clock.nowMs();
-  await makePrivate(copyDir);
-  const backup = streamBackup(context).pipeThrough(
-    new TransformStream<Uint8Array, Uint8Array>(),
-    { signal },
-  );
-  await writeBackup(context, copyDir, backup, { systemId, from: dataDir });
-  await recoverCopy(site);
-  const copiedMs = clock.nowMs();
-  await runPgUpgrade(site, copyDir);
-  return { copyMs: copiedMs - startMs, upgradeMs: clock.nowMs() - copiedMs };
-}
-
-async function replace(
-  site: UpgradeSite,
-  from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">,
-): Promise<string> {
-  const { context, data: { systemId }, newDir } = site;
-  const { dataDir } = context;
-  checkStopped(context, "upgrade");
-  // pg_upgrade refuses a standby. It starts the server without a TCP port, so no client reaches it (R25).
-  await removeIfThere(join(dataDir, "standby.signal"));
-  try {
-    await runPgUpgrade(site, dataDir);
-  } finally {
-    await writeStandbySignal(dataDir);
-    // An interrupted pg_upgrade leaves its server running.
-    await stopPostmaster(context, "fast");
-  }
-  await writeStandbySignal(newDir);
-  await writeUpgradeMark(newDir, {
-    ...from,
-    systemId,
-    upgradedAtMs: Date.now(),
-  });
-  try {
-    await renameDurably(dataDir, keptDirOf(context));
-    await renameDurably(newDir, dataDir);
-  } finally {
-    if (!await pathExists(dataDir)) {
-      await renameDurably(keptDirOf(context), dataDir);
-    }
-  }
-  return keptDirOf(context);
-}
-
-/** The version that an upgrade leads to. */
-interface UpgradeTarget {
-  /** The new programs. */
-  readonly binaries: Binaries;
-  /** More options of initdb. Up to version 15, pg_upgrade needs the old locale from them. */
-  readonly initdbOptions: readonly string[];
-  /** Ends the upgrade early. */
-  readonly signal: AbortSignal;
-}
-
-/** The places of one upgrade. */
-interface UpgradeSite {
-  readonly context: InstanceContext;
-  readonly target: UpgradeTarget;
-  readonly data: PresentData;
-  /** Holds the two directories below, and pg_upgrade's reports after a failure. */
-  readonly workDir: string;
-  readonly newDir: string;
-  /** The copy of the old data for a rehearsal. */
-  readonly copyDir: string;
-}
-
-async function run(
-  { context: { clock }, target: { signal }, workDir }: UpgradeSite,
-  program: string,
-  args: readonly string[],
-): Promise<void> {
-  const { code, stdout, stderr } = await runCommand(program, args, {
-    clock,
-    signal,
-    timeoutMs: STEP_TIMEOUT_MS,
-    directory: workDir,
-  });
-  if (code === 0) return;
-  const lines = `${stdout}\n${stderr}`.split("\n").filter((line) =>
-    line.trim() !== "" && !line.endsWith(" ok")
-  );
-  throw new InstanceError(
-    "command_failed",
-    [`${program} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"),
-  );
-}
-
 function asFlags(settings: readonly string[]): string[] {
   return settings.flatMap((setting) => ["-c", setting]);
 }
 
-/** Makes the empty database of the new version, and checks that it accepts the old configuration. */
-async function initializeTarget(site: UpgradeSite): Promise<void> {
-  const { context: { options, dataDir }, target, data, newDir } = site;
-  const { dir, major } = target.binaries;
-  const noChecksums = major < 18 ? [] : ["--no-data-checksums"];
-  await run(site, join(dir, "initdb"), [
-    `--pgdata=${newDir}`,
-    `--username=${options.superuser}`,
-    "--encoding=UTF8",
-    ...target.initdbOptions,
-    `--wal-segsize=${data.segmentBytes / MIB}`,
-    ...data.hasChecksums ? ["--data-checksums"] : noChecksums,
-  ]);
-  for (const name of await listNames(dataDir)) {
-    if (!CARRIED_OVER.test(name)) continue;
-    await cp(join(dataDir, name), join(newDir, name), {
-      recursive: true,
-      dereference: true,
-    });
-  }
-  await run(site, join(dir, "postgres"), ["-C", "port", "-D", newDir]);
-}
-
-/** Replays the rehearsal's copy and shuts it down. Single-user mode starts no worker that could reach other servers. */
-async function recoverCopy(site: UpgradeSite): Promise<void> {
-  const { context: { options }, copyDir } = site;
-  await removeIfThere(join(copyDir, "standby.signal"));
-  await run(site, join(options.binaries.dir, "postgres"), [
-    "--single",
-    "-D",
-    copyDir,
-    ...asFlags(AS_COPY),
-    "postgres",
-  ]);
-}
-
-/** Runs pg_upgrade. It copies the files, so the old directory stays usable. */
-async function runPgUpgrade(
-  site: UpgradeSite,
-  oldDir: string,
-): Promise<void> {
-  const { context: { options, socketDirs, runDir }, target, newDir } = site;
-  // Its servers have only a socket, whose name must differ from that of the node's server.
-  const port = options.listen.port === 1 ? 2 : 1;
-  const oldSettings = oldDir === site.copyDir ? AS_COPY : ALONE;
-  await run(site, join(target.binaries.dir, "pg_upgrade"), [
-    `--old-bindir=${options.binaries.dir}`,
-    `--new-bindir=${target.binaries.dir}`,
-    `--old-datadir=${oldDir}`,
-    `--new-datadir=${newDir}`,
-    `--old-port=${port}`,
-    `--new-port=${port}`,
-    `--old-options=${asFlags(oldSettings).join(" ")}`,
-    `--new-options=${asFlags(AS_COPY).join(" ")}`,
-    `--socketdir=${socketDirs[0] ?? runDir}`,
-    `--username=${options.superuser}`,
-    `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
-  ]);
+/** A full disk would stop the primary. */
+async function checkSpace(data: DataDir, copies: number): Promise<void> {
+  const needBytes = SPARE_BYTES +
+    copies * totalBytesOf((await listBackup(data.path)).files);
+  const freeBytes = await data.diskFreeBytes() ?? 0;
+  if (freeBytes >= needBytes) return;
+  throw new InstanceError(
+    "disk_full",
+    `The upgrade needs ${
+      Math.round(needBytes / MIB)
+    } MB beside "${data.path}", and ${
+      Math.round(freeBytes / MIB)
+    } MB are free: free some space`,
+  );
 }

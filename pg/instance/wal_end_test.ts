@@ -7,8 +7,8 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { retentionBytes } from "./disk.ts";
-import type { FoundWalEnd } from "./types.ts";
+import { retentionBytes } from "./settings.ts";
+import type { FoundWalEnd } from "./wal.ts";
 import { segmentOf, walSegmentName } from "./wal_reader.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
@@ -26,7 +26,7 @@ async function endOf(
   run: string,
 ): Promise<FoundWalEnd | null> {
   for (;;) {
-    const end = await instance.findWalEnd({ run, replayLsn: null });
+    const end = await instance.wal.findWalEnd({ run, replayLsn: null });
     if (end !== "reading") return end;
   }
 }
@@ -37,7 +37,7 @@ async function zeroSectorAt(
   { instance, dataDir }: TestInstance,
   lsn: number,
 ): Promise<void> {
-  const timeline = await instance.newestTimeline();
+  const timeline = await instance.wal.newestTimeline();
   const name = walSegmentName(
     timeline,
     segmentOf(lsn, SEGMENT_BYTES),
@@ -53,7 +53,7 @@ async function recoveredLsn(
   { instance }: TestInstance,
 ): Promise<number | null> {
   await instance.start();
-  const { replayLsn } = await instance.observe(LIMIT);
+  const { replayLsn } = await instance.status.observe(LIMIT);
   await instance.stop("immediate");
   return replayLsn;
 }
@@ -64,7 +64,7 @@ Deno.test("the end of WAL in the files is where recovery ends, also at a bad sec
     const { instance } = made;
     await instance.checkpoint(LIMIT);
     for (const sql of STATEMENTS) await instance.query(sql, [], LIMIT);
-    const { flushLsn, timeline } = await instance.observe(LIMIT);
+    const { flushLsn, timeline } = await instance.status.observe(LIMIT);
     await instance.stop("immediate");
     const whole = present(await endOf(made, "whole"), "an end");
     assert(whole.lsn >= (flushLsn ?? Infinity));
@@ -111,7 +111,7 @@ Deno.test("an old record behind the end of WAL, as in a recycled file, is not ta
     await instance.checkpoint(LIMIT);
     await instance.query("select pg_switch_wal()", [], LIMIT);
     await writeRow(made, 1);
-    const { timeline } = await instance.observe(LIMIT);
+    const { timeline } = await instance.status.observe(LIMIT);
     await instance.stop("immediate");
     const { lsn } = present(await endOf(made, "first"), "an end");
     const segmentBytes = 1 << 20;
@@ -126,7 +126,10 @@ Deno.test("an old record behind the end of WAL, as in a recycled file, is not ta
     bytes.copyWithin(lsn % segmentBytes, 40, 40 + length);
     await Deno.writeFile(join(dataDir, "pg_wal", name), bytes);
     for (const replayLsn of [null, lsn]) {
-      const end = await instance.findWalEnd({ run: `${replayLsn}`, replayLsn });
+      const end = await instance.wal.findWalEnd({
+        run: `${replayLsn}`,
+        replayLsn,
+      });
       assertEquals(end, { lsn, timeline, isShort: false });
     }
   }));

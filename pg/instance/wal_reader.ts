@@ -6,7 +6,6 @@
 import { join } from "node:path";
 import { type Lsn, nullIfMissing, readFully } from "../../base/mod.ts";
 import { extendCrc32c } from "./control_file.ts";
-import { writeDurably } from "./errors.ts";
 
 const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = { short: 24, long: 40 };
@@ -262,23 +261,7 @@ export async function listWalFiles(
   dataDir: string,
   pattern: RegExp,
 ): Promise<string[]> {
-  const names: string[] = [];
-  for await (const { name } of Deno.readDir(join(dataDir, "pg_wal"))) {
-    if (pattern.test(name)) names.push(name);
-  }
-  return names.sort();
-}
-
-/** A whole segment. */
-export interface WalFile {
-  readonly name: string;
-  readonly bytes: Uint8Array;
-}
-
-/** Puts a segment into `pg_wal`. A crash leaves it whole or not at all. */
-export async function putWalFile(
-  { dataDir }: { readonly dataDir: string },
-  { name, bytes }: WalFile,
-): Promise<void> {
-  await writeDurably(join(dataDir, "pg_wal", name), bytes);
+  const entries = await Array.fromAsync(Deno.readDir(join(dataDir, "pg_wal")));
+  return entries.map(({ name }) => name).filter((name) => pattern.test(name))
+    .sort();
 }

@@ -462,7 +462,7 @@ export async function temporarySiteOf(
   { instance, binaries }: LocalPostgres,
   use: "test" | "preview",
 ): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
-  const socketDir = await instance.socketDir();
+  const socketDir = instance.data.socketDir;
   const { dataDir, parameters } = config.postgresql;
   const real = await nullIfMissing(Deno.realPath(dataDir)) ??
     join(await Deno.realPath(dirname(dataDir)), basename(dataDir));

@@ -294,7 +294,7 @@ async function prepare(
   // After pgraft init the certificate is in the data directory, which the operator has just moved away.
   const unrenewed = await tryToRenewCertificate(config);
   if (unrenewed !== null) onProgress(unrenewed);
-  const instance = createInstance(
+  const instance = await createInstance(
     instanceOptions(config, {
       binaries,
       log: (_level, message) => onProgress(message),
@@ -398,7 +398,7 @@ export async function restoreLocalNode(
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
   await markRestored(config, manifest.config);
-  const reached = await instance.install((dataDir) =>
+  const reached = await instance.data.install((dataDir) =>
     restoreDatabase(plan, manifest, { ...site, dataDir })
   );
   return [

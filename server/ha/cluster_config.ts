@@ -248,9 +248,11 @@ async function validateParameters(
   }
   const faults = await Promise.all([
     hasNewParameters
-      ? ha.local.instance.checkParameters(new Map(Object.entries(parameters)))
+      ? ha.local.instance.files.checkParameters(
+        new Map(Object.entries(parameters)),
+      )
       : null,
-    hasNewRules ? ha.local.instance.checkRules(hba) : null,
+    hasNewRules ? ha.local.instance.files.checkRules(hba) : null,
   ]);
   const why = faults.filter((fault) => fault !== null).join("; ");
   if (why === "") return;

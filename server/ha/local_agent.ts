@@ -64,8 +64,10 @@ export class LocalAgent {
     this.#local = local;
     this.#reports = reports;
     const openBackup = createBackupSource(local?.instance ?? null);
-    node.peers.downloads.push(async (name) =>
-      name === BACKUP_DOWNLOAD && reports.isStarted ? await openBackup() : null
+    node.peers.downloads.push((name) =>
+      Promise.resolve(
+        name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null,
+      )
     );
     node.peers.on.note = (data) => reports.record(decodeJson(data));
     node.peers.on.presence = (id, isPresent) => {
@@ -224,17 +226,13 @@ type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
  */
 function createBackupSource(
   instance: Instance | null,
-): () => Promise<BackupStream | null> {
+): () => BackupStream | null {
   let running = 0;
-  return async () => {
+  return () => {
     if (instance === null || running >= MAX_BACKUPS) return null;
+    const backup = withEndCallback(instance.backup(), () => running -= 1);
     running += 1;
-    try {
-      return withEndCallback(await instance.backup(), () => running -= 1);
-    } catch (error) {
-      running -= 1;
-      throw error;
-    }
+    return backup;
   };
 }
 

@@ -439,15 +439,16 @@ export async function findPostgres(
   const log: InstanceLog = (level, message, fields) =>
     LOG[level](message, fields);
   const options = instanceOptions(config, { binaries, log });
-  const instance = createInstance(options);
   if (!options.tls && !isLoopback(postgresql.advertise.host)) {
     LOG.warning(
       "Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]",
     );
   }
-  if (!await isManaged(join(node.dataDir, "ha"))) {
-    if (cluster.adopt) await checkAdoptable(options, log);
-    else await refuseForeign(instance, postgresql.dataDir);
+  const isNew = !await isManaged(join(node.dataDir, "ha"));
+  if (isNew && cluster.adopt) await checkAdoptable(options, log);
+  const instance = await createInstance(options);
+  if (isNew && !cluster.adopt) {
+    await refuseForeign(instance, postgresql.dataDir);
   }
   await refuseTakenPort(instance, postgresql.listen);
   await refuseBadDirectory(instance, postgresql.dataDir);
@@ -480,7 +481,7 @@ async function refuseForeign(
   instance: Instance,
   dataDir: string,
 ): Promise<void> {
-  const data = await instance.inspect();
+  const data = await instance.data.inspect();
   if (data.kind === "empty") return;
   if (data.kind === "unusable") {
     throw new InstanceError("unreadable_data", data.reason);
@@ -497,7 +498,7 @@ async function refuseTakenPort(
   instance: Instance,
   { host, port }: HostPort,
 ): Promise<void> {
-  if (await instance.postmaster()) return;
+  if (await instance.processes.postmaster()) return;
   try {
     Deno.listen({ hostname: host, port }).close();
   } catch (error) {
@@ -515,9 +516,9 @@ async function refuseBadDirectory(
   instance: Instance,
   dataDir: string,
 ): Promise<void> {
-  const data = await instance.inspect();
+  const data = await instance.data.inspect();
   if (data.kind !== "empty") return;
-  const freeBytes = await instance.diskFreeBytes();
+  const freeBytes = await instance.data.diskFreeBytes();
   if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
   const mebibytes = Math.round(freeBytes / 1024 / 1024);
   throw new InstanceError(

@@ -589,7 +589,7 @@ export async function crashForDrill(
     "select pg_catalog.pg_current_wal_insert_lsn()::pg_catalog.text as lsn",
   );
   await instance.barrier({ timeoutMs: COMMIT_TIMEOUT_MS });
-  const postmaster = await instance.postmaster();
+  const postmaster = await instance.processes.postmaster();
   if (checkDrill(ha).epoch !== epoch || !postmaster || !row) {
     throw new Problem(
       "conflict",

@@ -606,13 +606,13 @@ async function listDatabases(
   return respondWith(DATABASES_RESPONSE, { databases });
 }
 
-async function localLogin(
+function localLogin(
   { node: { id, config: { postgresql: { superuser } } }, local }: Ha,
-): Promise<RouteResponse> {
+): RouteResponse {
   return respondWith(LOCAL_LOGIN_RESPONSE, {
     id,
     superuser,
-    socket_directory: await local?.instance.socketDir() ?? null,
+    socket_directory: local?.instance.data.socketDir ?? null,
   });
 }
 

@@ -84,13 +84,13 @@ async function stopLocalPostgres(
 ): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
   const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
-  const instance = createInstance(
+  const instance = await createInstance(
     instanceOptions(config, {
       binaries,
       log: (_level, message) => warnings.push(message),
     }),
   );
-  if (await instance.isOccupied()) await instance.stop("fast");
+  if (instance.processes.isOccupied()) await instance.stop("fast");
   return instance;
 }
 
@@ -176,7 +176,7 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
-  await instance?.removeData();
+  await instance?.data.removeData();
   for (const name of MEMBER_FILES) {
     await removeIfThere(join(dataDir, name));
   }
@@ -265,9 +265,9 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
   const suffix = `aside-${Date.now()}`;
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
-  if (instance !== null && (await instance.inspect()).kind !== "empty") {
+  if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
     lines.push(
-      `The former database is kept in ${await instance.moveAside(suffix)}`,
+      `The former database is kept in ${await instance.data.moveAside(suffix)}`,
     );
   }
   const aside = join(dataDir, suffix);

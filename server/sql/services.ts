@@ -83,7 +83,7 @@ export class SqlServices {
       traces: () => settings.live.traceEnabled,
       socket: local &&
         {
-          directory: await local.instance.socketDir(),
+          directory: local.instance.data.socketDir,
           port: node.config.postgresql.listen.port,
         },
       tcp: tcpOf(node),

@@ -59,7 +59,6 @@ export async function runOnMember(
 ): Promise<string> {
   // env(1) reports a missing program like any other failure.
   const { code, stdout, stderr } = await runCommand("env", [program, ...args], {
-    clock: systemClock(),
     timeoutMs: MEMBER_WAIT_MS,
     env,
   });

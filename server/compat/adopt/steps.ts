@@ -5,7 +5,6 @@ import {
   formatLsn,
   messageOf,
   quoteLiteral,
-  systemClock,
 } from "../../../base/mod.ts";
 import { keepAdoptedStandby } from "../../../pg/agent/mod.ts";
 import {
@@ -102,7 +101,7 @@ async function shutDown(
   // pg_ctl returns when the PID file is gone, a moment before the last process.
   await waitOnMember(
     "all processes, also shells, to leave the data directory",
-    async () => !await instance.isOccupied(),
+    () => Promise.resolve(!instance.processes.isOccupied()),
     REPLAY_TIMEOUT_MS,
   );
 }
@@ -213,12 +212,12 @@ const MEMBER_STEPS: {
     const instance = await instanceOf(config);
     await shutDown(local, instance);
     const { isOk, text } = await reportAdoption(config);
-    const data = await instance.inspect();
+    const data = await instance.data.inspect();
     if (!isOk || data.kind !== "present") {
       throw new Error(text.replaceAll("\n", " "));
     }
     const { systemId, timeline, checkpointLsn } = data;
-    if (await instance.newestTimeline() === timeline) {
+    if (await instance.wal.newestTimeline() === timeline) {
       return { systemId, timeline, checkpointLsn };
     }
     throw new Error(
@@ -238,7 +237,7 @@ const MEMBER_STEPS: {
       REPLAY_TIMEOUT_MS,
     );
     await shutDown(local, instance);
-    await instance.adoptStandby(end, { isDryRun: true });
+    await instance.founding.adoptStandby(end, { isDryRun: true });
   }),
   // The primary's record is written first and removed last, and only by an attempt that went back.
   decide: (input) =>
@@ -407,7 +406,6 @@ async function send(
     : [`exec ${ssh} "$@"`, "sh", ...SSH_OPTIONS, host, AS_ROOT];
   // Ctrl-C does not reach the child, so a step that has begun ends.
   const { code, stdout, stderr } = await runCommand("sh", ["-c", ...line], {
-    clock: systemClock(),
     timeoutMs: STEP_TIMEOUT_MS,
     stdin: JSON.stringify(request),
     env: Deno.env.toObject(),

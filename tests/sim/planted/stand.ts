@@ -21,28 +21,28 @@ function bug(
 /** The bugs that the fault stand must catch. */
 export const STAND_BUGS: readonly StandBug[] = [
   bug("seal_keeps_the_stream", "slow-seal", [
-    "pg/agent/standby_steps.ts",
-    "  await updateServerFiles(agent, { upstream: null });\n  recordRendered",
-    "  recordRendered",
-  ], [
-    "pg/agent/standby_steps.ts",
-    "  await instance.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n",
+    "pg/agent/server.ts",
+    "    await this.#files.write({ upstream: null });\n",
     "",
   ], [
-    "pg/agent/observe_standby.ts",
-    "receiver: receiver !== null ||\n      (seen",
-    "receiver: false &&\n      (seen",
+    "pg/agent/server.ts",
+    "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n",
+    "",
   ], [
-    "pg/agent/observe_standby.ts",
-    "streaming ? null : readWalEnd(",
-    "readWalEnd(",
+    "pg/agent/standby.ts",
+    "receiver: receiver !== null ||\n        (seen",
+    "receiver: false &&\n        (seen",
+  ], [
+    "pg/agent/standby.ts",
+    "streaming ? null : this.readWalEnd(",
+    "this.readWalEnd(",
   ]),
   bug("fence_trusts_the_clock", "clock-jumps", [
-    "pg/agent/latest_view.ts",
-    "hasLeader()) contact.leaderSeenAtMs = nowMs",
-    "hasLeader()) contact.leaderSeenAtMs = Date.now()",
+    "pg/agent/agent.ts",
+    "hasLeader()) this.#leaderSeenAtMs = nowMs",
+    "hasLeader()) this.#leaderSeenAtMs = Date.now()",
   ], [
-    "pg/agent/observe_node.ts",
+    "pg/agent/agent.ts",
     "lonelyMs: nowMs -",
     "lonelyMs: Date.now() -",
   ]),
@@ -62,12 +62,12 @@ export const STAND_BUGS: readonly StandBug[] = [
     "Promise.resolve()",
   ]),
   bug("guard_never_acts", "dead-agent", [
-    "pg/agent/guarding.ts",
+    "pg/agent/server.ts",
     "startGuard(how)",
     "startGuard({ graceMs: 600_000 })",
   ]),
   bug("hung_probe_ignored", "hung-disk", [
-    "pg/agent/probing.ts",
+    "pg/agent/observer.ts",
     '{ reason: "postmaster_hung", detail: result.why }',
     "null",
   ]),
@@ -77,8 +77,8 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { blocks: bavail, bsize }",
   ]),
   bug("fence_ignores_standbys", "raft-stalls", [
-    "pg/agent/probing.ts",
-    "      newest.startedAtMs,\n",
+    "pg/agent/observer.ts",
+    "        newest.startedAtMs,\n",
     "",
   ]),
   bug("commits_do_not_wait", "majority-lost", [

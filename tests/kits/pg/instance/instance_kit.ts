@@ -139,7 +139,7 @@ async function makeTemplate(): Promise<string> {
   addEventListener("unload", () => Deno.removeSync(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
   const made = await kitIn(await Deno.realPath(root), []).make("data");
-  await made.instance.initialize({
+  await made.instance.founding.initialize({
     firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] },
   });
   await made.instance.close();
@@ -158,7 +158,7 @@ function kitIn(
 ): InstanceKit {
   const kit: InstanceKit = {
     root,
-    make: (name, more = {}) => {
+    make: async (name, more = {}) => {
       const log: string[] = [];
       const options: InstanceOptions = {
         binaries: PROGRAMS,
@@ -173,13 +173,13 @@ function kitIn(
         log: (level, message) => log.push(`${level}: ${message}`),
         ...more,
       };
-      const instance = createInstance(options);
+      const instance = await createInstance(options);
       undo.push(async () => {
         await instance.stop("immediate");
         await instance.close();
       });
       const { dataDir, listen: { port } } = options;
-      return Promise.resolve({ instance, options, dataDir, port, log });
+      return { instance, options, dataDir, port, log };
     },
     initialized: async (name, more) => {
       const made = await kit.make(name, more);
@@ -188,24 +188,28 @@ function kitIn(
     },
     primary: async (name, more) => {
       const made = await kit.initialized(name, more);
-      await made.instance.render(STANDALONE);
+      await made.instance.files.render(STANDALONE);
       await made.instance.start();
       await made.instance.promote({ timeoutMs: LIMIT_MS });
-      await made.instance.setReplicationRoles(ROLES, { timeoutMs: LIMIT_MS });
+      await made.instance.logins.setReplicationRoles(ROLES, {
+        timeoutMs: LIMIT_MS,
+      });
       return made;
     },
     standby: async (name, of, more) => {
       const made = await kit.make(name, more);
-      const { slots } = await of.instance.observe({ timeoutMs: LIMIT_MS });
-      await of.instance.setSlots([...slots, `pgraft_${name}`]);
-      await made.instance.clone({
+      const { slots } = await of.instance.status.observe({
+        timeoutMs: LIMIT_MS,
+      });
+      await of.instance.sessions.setSlots([...slots, `pgraft_${name}`]);
+      await made.instance.rejoin.clone({
         source: { host: "127.0.0.1", port: of.port },
         ...LOGIN,
         systemId: null,
         keepOld: false,
         openBackup: () => backupSentBy(of),
       });
-      await made.instance.render(following(of, name));
+      await made.instance.files.render(following(of, name));
       await made.instance.start();
       await untilInstance(`${name} streams`, () => isStreaming(made));
       return made;
@@ -221,7 +225,7 @@ export async function* backupSentBy(
   between: (readBytes: number) => Promise<void> = () => Promise.resolve(),
 ): AsyncGenerator<Uint8Array> {
   let readBytes = 0;
-  for await (const bytes of await source.instance.backup()) {
+  for await (const bytes of source.instance.backup()) {
     yield bytes;
     readBytes += bytes.length;
     await between(readBytes);
@@ -230,7 +234,7 @@ export async function* backupSentBy(
 
 /** Whether a standby streams. */
 export async function isStreaming(made: TestInstance): Promise<boolean> {
-  const view = await made.instance.observe({ timeoutMs: LIMIT_MS });
+  const view = await made.instance.status.observe({ timeoutMs: LIMIT_MS });
   return view.receiver?.status === "streaming";
 }
 
@@ -239,8 +243,8 @@ export async function hasReplayedAll(
   standby: TestInstance,
   primary: TestInstance,
 ): Promise<boolean> {
-  const there = await primary.instance.observe({ timeoutMs: LIMIT_MS });
-  const here = await standby.instance.observe({ timeoutMs: LIMIT_MS });
+  const there = await primary.instance.status.observe({ timeoutMs: LIMIT_MS });
+  const here = await standby.instance.status.observe({ timeoutMs: LIMIT_MS });
   return (here.replayLsn ?? 0) >= (there.flushLsn ?? Infinity);
 }
 

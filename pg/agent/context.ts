@@ -1,0 +1,269 @@
+import {
+  type Clock,
+  createTasks,
+  createWaker,
+  messageOf,
+  pause,
+  type Tasks,
+  type Waker,
+} from "../../base/mod.ts";
+import { type ClusterState, patienceMs, roleName } from "../cluster/mod.ts";
+import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
+import type {
+  AgentReport,
+  DurableState,
+  Job,
+  LocalView,
+  ServerView,
+} from "../policy/mod.ts";
+import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
+import type { Store } from "./stores.ts";
+
+/** The timeout of one query that observes PostgreSQL. */
+export const OBSERVE_TIMEOUT_MS = 1000;
+/** The options of such a query. */
+export const BRIEFLY = { timeoutMs: OBSERVE_TIMEOUT_MS };
+/**
+ * How long an observation counts as current. It keeps a waiting agent's observations apart: without it, each wake-up
+ * would query PostgreSQL again.
+ */
+const YOUNG_MS = 5;
+/** How long a late report is remembered. */
+const REMEMBERED_MS = 10_000;
+/** Lateness of at least this much is logged. */
+const STARVED_MS = 400;
+
+/** What all parts of an agent share. */
+export class Context {
+  readonly options: AgentOptions;
+  readonly pg: Postgres;
+  readonly ports: AgentPorts;
+  readonly clock: Clock;
+  readonly log: InstanceLog;
+  readonly machine: Machine;
+  readonly store: Store;
+  readonly waker: Waker;
+  /** Background work that a stop waits for. */
+  readonly tasks: Tasks = createTasks();
+  readonly stopping: AbortController = new AbortController();
+  readonly failures: Failures;
+  /** The latest observation of this node. */
+  view: LocalView | null = null;
+  /** Whether the last step has left `view` valid, except for the agent's own changes. */
+  isViewReusable = false;
+  /** The background job on the data directory. */
+  job: Job | null = null;
+  #observedAtMs = -Infinity;
+
+  constructor(options: AgentOptions, machine: Machine, store: Store) {
+    this.options = options;
+    this.pg = options.instance;
+    this.ports = options.ports;
+    this.clock = options.clock;
+    this.log = options.log;
+    this.machine = machine;
+    this.store = store;
+    this.waker = createWaker(options.clock);
+    this.failures = new Failures(options.log);
+  }
+
+  get state(): ClusterState {
+    return this.ports.state();
+  }
+
+  get saved(): DurableState {
+    return this.store.saved;
+  }
+
+  get nowMs(): number {
+    return this.clock.nowMs();
+  }
+
+  /** PostgreSQL at the latest observation. */
+  get server(): ServerView | undefined {
+    return this.view?.server;
+  }
+
+  /** Whether it accepted sessions then. */
+  get isUp(): boolean {
+    return this.server?.kind === "primary" || this.server?.kind === "standby";
+  }
+
+  /** Whether it answered the query (R37). */
+  get isAnswering(): boolean {
+    const { server } = this;
+    return server !== undefined && "unanswered" in server &&
+      server.unanswered === null;
+  }
+
+  get isViewYoung(): boolean {
+    return this.nowMs - this.#observedAtMs < YOUNG_MS;
+  }
+
+  /** The login for streaming, cloning and rewinding. */
+  get login(): ReplicationLogin {
+    return {
+      replicationUser: roleName(this.options.id),
+      replicationPassword: this.store.password.password,
+    };
+  }
+
+  recordObservation(view: LocalView): void {
+    this.view = view;
+    this.#observedAtMs = this.nowMs;
+  }
+
+  expireView(): void {
+    this.isViewReusable = false;
+    this.#observedAtMs = -Infinity;
+  }
+
+  /** Logs an error that does not fail a step. */
+  readonly warn = (error: unknown): void =>
+    this.log("warning", messageOf(error));
+
+  /** Waits for a time, or until the agent stops. */
+  pause(delayMs: number): Promise<void> {
+    return pause(this.clock, delayMs, this.stopping.signal);
+  }
+}
+
+/** Consecutive failures. */
+export class Failures {
+  readonly #log: InstanceLog;
+  /** The number of failed steps and jobs. */
+  count = 0;
+  /** The last error. */
+  message = "";
+  /** The number of failed starts. A port in use does not count. */
+  failedStarts = 0;
+  #alarm = "";
+
+  constructor(log: InstanceLog) {
+    this.#log = log;
+  }
+
+  /** Counts a failure. A repeated error is logged once. */
+  record(message: string, logLine = message): void {
+    if (message !== this.message) this.#log("warning", logLine);
+    this.count += 1;
+    this.message = message;
+  }
+
+  stepSucceeded(): void {
+    if (this.count > 0) this.message = "";
+    this.count = 0;
+  }
+
+  /** The job has changed the data, so earlier starts say nothing. The last error stays, so it is not logged again. */
+  jobSucceeded(): void {
+    this.count = this.failedStarts = 0;
+  }
+
+  /** Logs an error that lasts until an operator acts, unless it was the last such one. */
+  alarm(message: string): void {
+    if (message !== this.#alarm) this.#log("error", message);
+    this.#alarm = message;
+  }
+}
+
+/** Measures how long a value has been the same. */
+export class Stopwatch {
+  #value: unknown;
+  #sinceMs = 0;
+
+  unchangedMs(value: string | number | boolean | null, nowMs: number): number {
+    if (value !== this.#value) this.#sinceMs = nowMs;
+    this.#value = value;
+    return nowMs - this.#sinceMs;
+  }
+}
+
+/**
+ * The worst recent delay of the agent's timer. On a machine short of CPU observations take long, and peers that know
+ * the delay do not consider the agent dead.
+ */
+export class Lateness {
+  worstMs = 0;
+  #worstAtMs = -Infinity;
+  #tickedAtMs = Infinity;
+
+  /** Records a tick that was due `dueAfterMs` after the last. A delay of `stopMs` or more is a freeze, and is ignored. */
+  tick(nowMs: number, dueAfterMs: number, stopMs: number): void {
+    const lateMs = Math.max(0, nowMs - this.#tickedAtMs - dueAfterMs);
+    this.#tickedAtMs = nowMs;
+    const isForgotten = nowMs - this.#worstAtMs >= REMEMBERED_MS;
+    if (lateMs < stopMs && (isForgotten || lateMs > this.worstMs)) {
+      this.worstMs = lateMs;
+      this.#worstAtMs = nowMs;
+    } else if (isForgotten) this.worstMs = 0;
+  }
+}
+
+/** Sends this member's reports to all members. */
+export class Reports {
+  readonly lateness: Lateness = new Lateness();
+  readonly #ctx: Context;
+  readonly #boot = crypto.randomUUID();
+  #sequence = 0;
+  /** The last report, when it was last sent, and when PostgreSQL was observed for it. */
+  #last: { report: Report; sentAtMs: number; madeAtMs: number } | null = null;
+  #isStopping = false;
+  #serverStop: string | null = null;
+
+  constructor(ctx: Context) {
+    this.#ctx = ctx;
+  }
+
+  send(report: Report, madeAtMs = this.#ctx.nowMs): void {
+    const lateMs = Math.round(this.lateness.worstMs);
+    this.#last = { report, sentAtMs: this.#ctx.nowMs, madeAtMs };
+    this.#ctx.ports.broadcast({
+      ...report,
+      boot: this.#boot,
+      sequence: ++this.#sequence,
+      ...lateMs > 0 && { lateMs },
+      ...this.#isStopping && { isStopping: true },
+      ...this.#serverStop !== null && { serverStop: this.#serverStop },
+    });
+  }
+
+  /**
+   * Sends the last report again if the next is overdue, so that a slow query does not look like a dead node (R37). An
+   * agent that has not finished an observation for longer than a slow primary gets is as good as dead.
+   */
+  repeat(overdueMs: number): void {
+    const { nowMs, state, ports } = this.#ctx;
+    const last = this.#last;
+    if (last === null || nowMs - last.sentAtMs < overdueMs) return;
+    if (nowMs - last.madeAtMs > patienceMs(state, ports.wallMs())) return;
+    this.send(last.report, last.madeAtMs);
+  }
+
+  /** Tells the others that this agent shuts down, so that no primary hands over to it. */
+  agentStops(): void {
+    this.#isStopping = true;
+    this.repeat(0);
+  }
+
+  /** Tells the routers that this standby is about to stop, or that this is over. */
+  serverStops(isDue: boolean): void {
+    this.#serverStop = isDue ? crypto.randomUUID() : null;
+    if (isDue) this.repeat(0);
+  }
+
+  /** Records a tick of the agent's timer, which was due so long after the last. */
+  tick(dueAfterMs: number): void {
+    const { nowMs, options, log } = this.#ctx;
+    const { worstMs } = this.lateness;
+    this.lateness.tick(nowMs, dueAfterMs, options.electionTimeoutMs);
+    const lateMs = Math.round(this.lateness.worstMs);
+    if (lateMs < STARVED_MS || worstMs >= STARVED_MS) return;
+    log(
+      "warning",
+      `This node runs ${lateMs} ms late: its machine has too little processor time. The others wait that much longer before they take it for dead`,
+    );
+  }
+}
+
+type Report = Omit<AgentReport, "boot" | "sequence">;

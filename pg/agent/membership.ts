@@ -1,0 +1,233 @@
+import { messageOf, pause, pollUntil, withTimeout } from "../../base/mod.ts";
+import {
+  currentPrimary,
+  type MemberTask,
+  newestEpoch,
+  requiredStandbyCount,
+  type TaskOutcome,
+} from "../cluster/mod.ts";
+import { isEligible } from "../policy/mod.ts";
+import { type Context, Stopwatch } from "./context.ts";
+import type { Jobs } from "./jobs.ts";
+import type { AgentPorts } from "./ports.ts";
+import type { ServerControl, ServerParts } from "./server.ts";
+import type { ClusterParameters } from "./server_files.ts";
+
+const DONE: TaskOutcome = { done: true, why: "" };
+/** A task that has not started within this time expires. */
+const MAX_AGE_MS = 600_000;
+/** How long a shutdown waits for its announcement, and then for the new primary. */
+const LEAVE_TIMEOUT_MS = 1500;
+/** How long a switchover may be prepared. A container gets ten seconds for all of its stop. */
+const PREPARE_TIMEOUT_MS = 6000;
+/** When all nodes are stopped at once, the reports that say so arrive within this time. */
+const OTHERS_STOP_MS = 150;
+
+/** The poll interval of that wait. */
+const LEAVE_POLL_MS = 10;
+
+/** This member's dealings with the cluster: its registration, the operator's tasks, and its leaving. */
+export class MemberDuties {
+  readonly #ctx: Context;
+  readonly #parameters: ClusterParameters;
+  readonly #server: ServerControl;
+  readonly #jobs: Jobs;
+  /** The number of the last started task; 0 for none. */
+  #started = 0;
+  readonly #pending = new Stopwatch();
+  /** Whether an operator has requested a new password. */
+  #mustRotate = false;
+
+  constructor(
+    { ctx, parameters }: ServerParts,
+    server: ServerControl,
+    jobs: Jobs,
+  ) {
+    this.#ctx = ctx;
+    this.#parameters = parameters;
+    this.#server = server;
+    this.#jobs = jobs;
+  }
+
+  /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
+  async register(): Promise<void> {
+    const {
+      ports,
+      state,
+      store,
+      waker,
+      stopping,
+      options: { id, address: { host, port }, version, mode },
+    } = this.#ctx;
+    const known = state.members.get(id);
+    const { verifier } = store.password;
+    const isKnown = known?.host === host && known.port === port &&
+      known.version === version && known.verifier === verifier;
+    const command = {
+      type: "register",
+      id,
+      host,
+      port,
+      version,
+      mode,
+    } as const;
+    if (this.#mustRotate) {
+      await store.rotatePassword((verifier) =>
+        ports.propose({ ...command, verifier })
+      );
+      this.#mustRotate = false;
+      waker.wake();
+    } else if (!isKnown) await ports.propose({ ...command, verifier });
+    else if (known.away && !stopping.signal.aborted) {
+      await ports.propose({ type: "away", id, away: false });
+    }
+  }
+
+  /** Runs the member's pending task. The agent must be idle. */
+  async runTask(): Promise<void> {
+    const { ports, job, options: { id }, state: { phase, members } } =
+      this.#ctx;
+    const task = members.get(id)?.order;
+    if (!task || task.outcome !== null || job) return;
+    // Do not disturb a member during a change of primary.
+    if (phase.kind !== "open" || phase.handover) return;
+    const { number } = task;
+    const outcome = this.#started === number
+      ? this.#isDone(task) && DONE
+      : await this.#begin(task);
+    if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
+  }
+
+  /** Starts a task. Returns the outcome if it is known at once. */
+  async #begin(task: MemberTask): Promise<TaskOutcome | null> {
+    const { pg, ports, log, waker, isUp, nowMs } = this.#ctx;
+    const { number, kind } = task;
+    const why = whyNot(this.#ctx, task);
+    if (why !== null) return { done: false, why };
+    if (kind === "restart") {
+      // A restart ends no session that the routers can move (R36).
+      const waitedMs = this.#pending.unchangedMs(number, nowMs);
+      if (isUp && !ports.areSessionsHeld(waitedMs)) return null;
+    }
+    log("info", `An operator asks for a ${kind}`);
+    this.#started = number;
+    switch (kind) {
+      case "reload":
+        await pg.reload();
+        await this.#parameters.refreshStatus();
+        return DONE;
+      case "restart":
+        await this.#server.stop("fast", "An operator asks for a restart");
+        waker.wake();
+        return null;
+      case "reinit":
+        this.#jobs.mustClone = true;
+        waker.wake();
+        return null;
+      case "password":
+        this.#mustRotate = true;
+        return null;
+    }
+  }
+
+  #isDone({ kind }: MemberTask): boolean {
+    const { server, isUp, ports, store } = this.#ctx;
+    switch (kind) {
+      case "reload":
+        return true;
+      case "restart":
+        return isUp;
+      case "password":
+        return !this.#mustRotate && ports.isAdmitted(store.password.verifier);
+      case "reinit":
+        return !this.#jobs.mustClone && server?.kind === "standby" &&
+          server.streaming;
+    }
+  }
+
+  /** If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first. */
+  async leave(onStop: "keep" | "stop"): Promise<void> {
+    const { server, ports, log, clock, options: { id } } = this.#ctx;
+    if (server?.kind !== "primary") return;
+    const leaving = onStop === "keep"
+      ? ports.propose({ type: "away", id, away: true })
+      : handOver(this.#ctx);
+    await withTimeout<unknown>(
+      leaving.catch((error) =>
+        log("info", `Could not announce the shutdown: ${messageOf(error)}`)
+      ),
+      {
+        clock,
+        timeoutMs: LEAVE_TIMEOUT_MS +
+          (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS),
+      },
+    );
+  }
+}
+
+/** Since the request, the task may have expired or the member may have become primary. */
+function whyNot(
+  { server, ports }: Context,
+  { kind, inPlace, atMs }: MemberTask,
+): string | null {
+  if (ports.wallMs() - atMs > MAX_AGE_MS) {
+    return "The task has expired; request it again";
+  }
+  if (server?.kind !== "primary") return null;
+  if (kind === "reinit") {
+    return "The primary cannot be reinitialized: it is the source of all clones";
+  }
+  return kind === "restart" && !inPlace
+    ? "The node has become the primary; request the restart again"
+    : null;
+}
+
+/** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
+function hasSuccessor(ports: AgentPorts): boolean {
+  const state = ports.state();
+  const staying = [...state.members.values()].filter(({ id }) => {
+    const report = ports.reportOf(id);
+    return report?.role === "standby" && !report.isStopping;
+  });
+  const mayDegrade = state.mode === "quorum" && state.members.size === 2;
+  return staying.some(isEligible) &&
+    (mayDegrade || staying.length > requiredStandbyCount(state));
+}
+
+async function handOver(
+  { ports, clock, options: { id } }: Context,
+): Promise<void> {
+  if (!hasSuccessor(ports)) return;
+  await pause(clock, OTHERS_STOP_MS);
+  const { phase } = ports.state();
+  if (phase.kind !== "open" || currentPrimary(ports.state())?.id !== id) return;
+  if (!hasSuccessor(ports)) return;
+  const { epoch } = phase;
+  const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
+    pollUntil(() => holds() || null, {
+      clock,
+      timeoutMs,
+      everyMs: LEAVE_POLL_MS,
+    });
+  const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
+  await ports.propose({ type: "handover", epoch, target: null });
+  await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(ports));
+  if (!isOver() && !hasSuccessor(ports)) {
+    const number = ports.state().lastHandover;
+    return void await ports.propose({ type: "drop_handover", epoch, number });
+  }
+  // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
+  if (!isOver()) {
+    await ports.propose({
+      type: "attempt",
+      epoch: epoch + 1,
+      expected: { kind: "open", epoch },
+      attempt: { kind: "planned", target: null },
+      reason: "switchover",
+      detail: `Node ${id} is being stopped`,
+      lostAtMs: ports.wallMs(),
+      atMs: ports.wallMs(),
+    });
+  }
+  await until(LEAVE_TIMEOUT_MS, () => ports.state().phase.kind === "open");
+}

@@ -1,0 +1,562 @@
+import { delayToNextTick, type Lsn, messageOf } from "../../base/mod.ts";
+import {
+  copyOfName,
+  currentPrimary,
+  isSameCopy,
+  isSlotName,
+  type MemberId,
+  newestGrant,
+  newestRule,
+  patienceMs,
+  stallTimeoutMs,
+} from "../cluster/mod.ts";
+import {
+  type DataState,
+  InstanceError,
+  isHotStandbyOffError,
+  type OutsideView,
+  type Postmaster,
+  type ServerObservation,
+  type SlotObservation,
+} from "../instance/mod.ts";
+import {
+  type AgentReport,
+  type DataView,
+  DISK_ROOM_BYTES,
+  hasData,
+  type LocalView,
+  type Logins,
+  type PrimaryServer,
+  type ServerView,
+  type StandbyView,
+  usableSlotNames,
+  type WalEnd,
+  yieldsForFullDisk,
+} from "../policy/mod.ts";
+import {
+  BRIEFLY,
+  type Context,
+  type Lateness,
+  OBSERVE_TIMEOUT_MS,
+  type Reports,
+  Stopwatch,
+} from "./context.ts";
+import type { ProbeTotals } from "./ports.ts";
+import type { ServerFiles } from "./server_files.ts";
+import { Standby } from "./standby.ts";
+
+/** The interval between checks for the oldest local WAL. */
+const OLDEST_WAL_INTERVAL_MS = 2000;
+/** SQLSTATE cannot_connect_now: the server starts, stops or has crashed. */
+const CANNOT_CONNECT_NOW = "57P03";
+/** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
+const PROBE_INTERVAL_MS = 500;
+/** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
+const MAX_UNCONFIRMED = 16;
+
+const DISK_INTERVAL_MS = 1000;
+/** A query's temporary files can fill the disk for a moment, so it must be full this often in a row. */
+const DISK_SAMPLES = 4;
+const DISK_RETRY_MS = 60_000;
+/** A report names so many subscriptions at most. */
+const MAX_SUBSCRIPTIONS = 10;
+const NO_LOGICAL_SLOTS = {
+  failoverSlots: [],
+  slotReaderPids: [],
+  slotSyncPid: null,
+};
+const FOREIGN_DATA: DataView = {
+  kind: "unusable",
+  isForeign: true,
+  why:
+    "The data directory holds a database of another cluster or version: correct data_dir in [postgresql], or move it away to have this node cloned",
+};
+
+/** Observes the local PostgreSQL and its data directory, and remembers what a query has last shown. */
+export class Observer {
+  readonly standby: Standby;
+  readonly probe: WriteProbe;
+  logical: Omit<SlotObservation, "slots" | "idleSlots"> = NO_LOGICAL_SLOTS;
+  /** The replication roles that may log in, and those that are connected. */
+  logins: Logins = { roles: new Map(), users: [] };
+  /** Whether a promotion with `hot_standby` off runs (T30). */
+  isLowering = false;
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  /** The last answer, which may be of an earlier run of the server. */
+  #seen: ServerObservation | null = null;
+  #slots: readonly string[] = [];
+  #idleSlots: readonly string[] = [];
+  #hungSinceMs: number | null = null;
+  /** How long each member has not streamed from this primary, or has not moved although it is behind. */
+  readonly #waits = new Map<MemberId, Stopwatch>();
+  /** Whether somebody else has shut down the primary. */
+  #isShutDownByHand = false;
+  /** The oldest LSN of contiguous local WAL. It only grows, so a cached value never causes a needless clone. */
+  #oldestLsn: Lsn | null = null;
+  #oldestCheckedAtMs = -Infinity;
+  #watchedPid = 0;
+
+  constructor(ctx: Context, files: ServerFiles, reports: Reports) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.standby = new Standby(ctx);
+    this.probe = new WriteProbe(ctx, reports.lateness);
+  }
+
+  view(): Pick<
+    LocalView,
+    "slots" | "idleSlots" | "logins" | "isShutDownByHand"
+  > {
+    return {
+      slots: this.#slots,
+      idleSlots: this.#idleSlots,
+      logins: this.logins,
+      isShutDownByHand: this.#isShutDownByHand,
+    };
+  }
+
+  report(server: ServerView): Partial<AgentReport> {
+    const seen = this.#seen;
+    const logicalSlots = usableSlotNames(this.logical.failoverSlots);
+    const unsafeSubscriptions = seen && server.kind === "primary"
+      ? seen.unsafeSubscriptions.slice(0, MAX_SUBSCRIPTIONS)
+      : [];
+    return {
+      ...this.#oldestLsn !== null && { oldestLsn: this.#oldestLsn },
+      ...seen && { version: seen.version },
+      ...logicalSlots.length > 0 && { logicalSlots },
+      ...unsafeSubscriptions.length > 0 && { unsafeSubscriptions },
+      ...this.probe.hasRoom && { hasRoom: true },
+    };
+  }
+
+  /** Classifies the server: by a query if it answers one, and else by its files and processes (R37). */
+  async observeServer(): Promise<ServerView> {
+    const ctx = this.#ctx;
+    const { processes, status, wal } = ctx.pg;
+    const postmaster = await processes.postmaster();
+    if (!postmaster) {
+      this.#hungSinceMs = null;
+      if (processes.isOccupied()) return { kind: "leftovers" };
+      // A quick shutdown may begin and end between two observations.
+      if (this.#isOpenPrimary()) {
+        const data = await ctx.pg.data.inspect();
+        this.#isShutDownByHand = data.kind === "present" &&
+          data.controlState === "shut down";
+      }
+      return { kind: "stopped", ...await this.#endOfIdleServer(0) };
+    }
+    const { pid } = postmaster;
+    // A refused connection would only fill the log of a server that is in recovery.
+    if (ctx.server?.kind === "starting" && !postmaster.isForeign) {
+      const outside = await status.viewFromOutside(pid);
+      if (outside?.state === "starting" && outside.replaying) {
+        return await this.#starting(pid, outside);
+      }
+    }
+    let seen: ServerObservation;
+    try {
+      seen = await status.observe(BRIEFLY);
+    } catch (error) {
+      return await this.#unanswering(postmaster, error);
+    }
+    this.#hungSinceMs = null;
+    this.#isShutDownByHand = false;
+    this.#watchExit(pid);
+    // A reload makes ALTER SYSTEM changes effective.
+    if (seen.loadedAt !== this.#seen?.loadedAt) ctx.ports.configurationLoaded();
+    this.#seen = this.logical = seen;
+    this.#slots = seen.slots.filter(isSlotName).toSorted();
+    this.#idleSlots = seen.idleSlots;
+    this.logins = {
+      roles: seen.replicationRoles,
+      users: seen.replicationUsers,
+    };
+    const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
+    this.#files.recordDrift(seen.drift, lsn);
+    const { nowMs } = ctx;
+    if (nowMs - this.#oldestCheckedAtMs >= OLDEST_WAL_INTERVAL_MS) {
+      this.#oldestLsn = await wal.oldestLog(lsn);
+      this.#oldestCheckedAtMs = nowMs;
+    }
+    return seen.inRecovery
+      ? await this.standby.observe(pid, seen)
+      : this.#primary(seen);
+  }
+
+  async #unanswering(
+    { pid, isForeign }: Postmaster,
+    error: unknown,
+  ): Promise<ServerView> {
+    if (isForeign) {
+      // The server is a closed standby, useless until pgraft restarts it (R25).
+      return {
+        kind: "hung",
+        detail:
+          "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
+      };
+    }
+    if (isHotStandbyOffError(error) && !this.isLowering) {
+      return {
+        kind: "hung",
+        detail:
+          "A promotion was interrupted, and PostgreSQL accepts no connections",
+      };
+    }
+    if (!(error instanceof InstanceError)) throw error;
+    const outside = await this.#ctx.pg.status.viewFromOutside(pid);
+    if (outside?.state === "starting") {
+      return await this.#starting(pid, outside);
+    }
+    if (outside?.state === "stopping" && this.#isOpenPrimary()) {
+      this.#isShutDownByHand = true;
+    }
+    // The queue of a frozen postmaster fills up, and then connections fail too.
+    const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
+      error.code === "no_connection" && this.probe.failing === null;
+    if (!outside || outside.state === "stopping" || isRefused) {
+      return { kind: "starting" };
+    }
+    this.#watchExit(pid);
+    if (outside.state === "primary") {
+      return await this.#blindPrimary(error.message);
+    }
+    const { nowMs, state } = this.#ctx;
+    this.#hungSinceMs = error.code === "timeout"
+      ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS
+      : null;
+    const silentMs = Math.round(nowMs - (this.#hungSinceMs ?? nowMs));
+    // While a primary is open, a standby's crash recovery would cost more than waiting (R9).
+    const limitMs = (state.phase.kind === "open" ? 2 : 1) *
+      stallTimeoutMs(state);
+    return silentMs < limitMs
+      ? await this.standby.observeFromOutside(
+        pid,
+        outside,
+        this.#files.written.upstream !== null,
+        error.message,
+      )
+      : {
+        kind: "hung",
+        detail: `PostgreSQL has not answered for ${silentMs} ms`,
+      };
+  }
+
+  #isOpenPrimary(): boolean {
+    return this.#ctx.server?.kind === "primary" &&
+      this.#files.rendered.hba === "open";
+  }
+
+  async #starting(
+    postmaster: number,
+    { replaying, receiver }: OutsideView,
+  ): Promise<ServerView> {
+    return {
+      kind: "starting",
+      receiver: receiver !== null,
+      ...replaying && { replayLsn: replaying.startLsn },
+      ...await this.#endOfIdleServer(postmaster),
+    };
+  }
+
+  /** The end of WAL of a server that is stopped or starts, where a decision may need it. */
+  async #endOfIdleServer(
+    postmaster: number,
+  ): Promise<{ readonly end?: WalEnd }> {
+    const { saved, job, view, state, options } = this.#ctx;
+    // The report of a primary's death must not wait for this.
+    const hasJustFailed = currentPrimary(state)?.id === options.id &&
+      newestGrant(state)?.promoted;
+    const isWanted = !job && saved.incarnation !== null &&
+      view?.data.kind === "present" && !hasJustFailed;
+    const end = isWanted && await this.standby.readWalEnd(postmaster, null);
+    return end ? { end } : {};
+  }
+
+  /** A primary that answers no query is alive until its write probe says otherwise (R9). */
+  async #blindPrimary(unanswered: string): Promise<PrimaryServer> {
+    const { server, pg } = this.#ctx;
+    const last = server?.kind === "primary" ? server : {
+      flushLsn: 0,
+      timeline: await pg.wal.newestTimeline(),
+      sessions: 0,
+      standbys: [],
+      absent: [],
+      syncWaiters: 0,
+      confirmedLsn: 0,
+    };
+    const sessions = this.#files.rendered.hba === "closed" ? 0 : last.sessions;
+    return {
+      ...last,
+      kind: "primary",
+      sessions,
+      unanswered,
+      failing: this.probe.failing,
+    };
+  }
+
+  #primary(
+    { timeline, sessions, syncWaiters, ...seen }: ServerObservation,
+  ): PrimaryServer {
+    const { options, saved, state, nowMs } = this.#ctx;
+    const flushLsn = seen.flushLsn ?? 0;
+    const connected = seen.replication.flatMap(({ name, state, flushLsn }) => {
+      const named = copyOfName(name);
+      return named?.epoch === saved.epoch
+        ? [{
+          copy: named.copy,
+          streaming: state === "streaming",
+          flushLsn: flushLsn ?? 0,
+        }]
+        : [];
+    });
+    const absent: { id: number; ms: number }[] = [];
+    for (const id of state.members.keys()) {
+      const own = connected.find((one) => one.copy.id === id && one.streaming);
+      if (id === options.id || own && own.flushLsn >= flushLsn) {
+        this.#waits.delete(id);
+        continue;
+      }
+      // A machine that has lost power keeps its walsender until that times out (R6).
+      const wait = this.#waits.get(id) ?? new Stopwatch();
+      this.#waits.set(id, wait);
+      const ms = wait.unchangedMs(own?.flushLsn ?? null, nowMs);
+      if (!own || ms >= options.electionTimeoutMs) absent.push({ id, ms });
+    }
+    const standbys = connected.map((one) =>
+      absent.some(({ id }) => id === one.copy.id)
+        ? { ...one, streaming: false }
+        : one
+    );
+    return {
+      kind: "primary",
+      flushLsn,
+      timeline,
+      sessions,
+      standbys,
+      absent,
+      syncWaiters,
+      confirmedLsn: this.probe.confirm(standbys),
+      unanswered: null,
+      failing: this.probe.failing,
+    };
+  }
+
+  /**
+   * Wakes the agent when a postmaster exits. Orphaned backends are killed at once: hundreds of them exiting by
+   * themselves would delay everything else.
+   */
+  #watchExit(pid: number): void {
+    const { pg, waker } = this.#ctx;
+    if (this.#watchedPid === pid) return;
+    this.#watchedPid = pid;
+    // Not awaited: the postmaster may outlive this agent.
+    void pg.processes.waitForExit(pid).then(async (hasExited) => {
+      if (!hasExited) return;
+      // During a step, the processes may be ones that the agent has just started. The loop will hit and log any error.
+      if (waker.isSleeping()) await this.endOrphans().catch(() => {});
+      waker.wake();
+    });
+  }
+
+  /** Kills the children of a dead postmaster (R23), in any phase and even during a pause, if the data is this cluster's. */
+  async endOrphans(): Promise<void> {
+    const { job, view, state, pg } = this.#ctx;
+    if (!job && view && hasData(state, view)) await pg.processes.endOrphans();
+  }
+
+  async observeData({ kind }: ServerView): Promise<DataView> {
+    const { job, view, saved, pg, ports } = this.#ctx;
+    const isRunning = kind === "standby" || kind === "primary";
+    const last = view?.data;
+    if (isRunning && last?.kind === "present" && last.shutdownLsn === null) {
+      return last;
+    }
+    if (job) return last ?? { kind: "empty" };
+    try {
+      const found = await pg.data.inspect();
+      const data = dataOf(found, isRunning);
+      const isDatabase = found.kind === "present" ||
+        (found.kind === "unusable" && found.isOtherVersion);
+      if (!isDatabase) return data;
+      if (saved.incarnation === null) {
+        // Another version's data can be this node's own only after an upgrade, when its clone was interrupted.
+        const wasUpgraded = ports.state().formerSystemId !== undefined;
+        const mayReplace = data.kind === "present" ||
+          (wasUpgraded && await pg.data.readMark() !== null);
+        return mayReplace ? data : FOREIGN_DATA;
+      }
+      if (await pg.data.readMark() === String(saved.incarnation)) return data;
+      const isOurs = data.kind === "present" &&
+        data.systemId === ports.state().systemId;
+      return isOurs
+        ? { kind: "unusable", why: "The data directory holds another copy" }
+        : FOREIGN_DATA;
+    } catch (error) {
+      return { kind: "unusable", why: messageOf(error) };
+    }
+  }
+
+  /** Records the slots that a step has set. */
+  recordSlots(slots: readonly string[]): void {
+    this.#slots = slots;
+    this.#idleSlots = this.#idleSlots.filter((one) => slots.includes(one));
+  }
+
+  /** Forgets the observations of a stopped server. */
+  forget(): void {
+    this.#slots = [];
+    this.logical = NO_LOGICAL_SLOTS;
+    this.#hungSinceMs = this.#oldestLsn = null;
+    this.#isShutDownByHand = false;
+    this.#waits.clear();
+    this.#oldestCheckedAtMs = -Infinity;
+    this.probe.forget();
+    this.standby.forget();
+  }
+}
+
+function dataOf(state: DataState, isRunning: boolean): DataView {
+  switch (state.kind) {
+    case "empty":
+      return { kind: "empty" };
+    case "unusable":
+      return { kind: "unusable", why: state.reason };
+    case "present":
+      return {
+        kind: "present",
+        systemId: state.systemId,
+        ...state.origin && { origin: state.origin },
+        timeline: Math.max(state.timeline, state.minRecoveryTimeline),
+        shutdownLsn: !isRunning && state.controlState === "shut down"
+          ? state.checkpointLsn
+          : null,
+      };
+  }
+}
+
+/** The write probe of a primary (R9), and the free space of every member. */
+class WriteProbe {
+  failing: PrimaryServer["failing"] = null;
+  /** When the last commit was made that k standbys are known to hold (R28). */
+  acknowledgedAtMs: number;
+  totals: ProbeTotals = { commits: 0, tookMs: 0 };
+  hasRoom = false;
+  readonly #ctx: Context;
+  readonly #lateness: Lateness;
+  /** The successful probes that k standbys are not known to have flushed, oldest first. */
+  #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] =
+    [];
+  /** The end of the newest probe's record that they have flushed; 0 for none. */
+  #confirmedLsn = 0;
+  /** Counts the stops of PostgreSQL, so that a late result is not taken for the next server's. */
+  #stops = 0;
+  #recentFreeBytes = [Infinity];
+
+  constructor(ctx: Context, lateness: Lateness) {
+    this.#ctx = ctx;
+    this.#lateness = lateness;
+    this.acknowledgedAtMs = ctx.nowMs;
+  }
+
+  async probeUntilStopped(): Promise<void> {
+    const ctx = this.#ctx;
+    while (!ctx.stopping.signal.aborted) {
+      if (ctx.server?.kind === "primary") await this.#probe();
+      await ctx.pause(delayToNextTick(ctx.nowMs, PROBE_INTERVAL_MS));
+    }
+  }
+
+  /** A loop of its own, so that a hung disk does not delay the write probe. */
+  async measureUntilStopped(): Promise<void> {
+    const ctx = this.#ctx;
+    while (!ctx.stopping.signal.aborted) {
+      const freeBytes = await ctx.pg.data.diskFreeBytes().catch(() => null);
+      this.hasRoom = (freeBytes ?? 0) >= DISK_ROOM_BYTES;
+      this.#recentFreeBytes = [...this.#recentFreeBytes, freeBytes ?? Infinity]
+        .slice(-DISK_SAMPLES);
+      // Each unanswered question holds a thread.
+      await ctx.pause(
+        delayToNextTick(
+          ctx.nowMs,
+          freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS,
+        ),
+      );
+    }
+  }
+
+  async #probe(): Promise<void> {
+    const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
+    // Allow more time on an overloaded machine.
+    const timeoutMs = patienceMs(ports.state(), ports.wallMs()) +
+      this.#lateness.worstMs;
+    const stops = this.#stops;
+    const result = await pg.status.probe({ timeoutMs });
+    if (this.#stops !== stops) return;
+    switch (result.kind) {
+      case "ok":
+        this.#unconfirmed = [
+          ...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1),
+          { lsn: result.lsn, startedAtMs },
+        ];
+        this.totals = {
+          commits: this.totals.commits + 1,
+          tookMs: this.totals.tookMs + result.tookMs,
+        };
+        this.failing = yieldsForFullDisk(
+            ports.state(),
+            Math.max(...this.#recentFreeBytes),
+            ports.hasRoom,
+          )
+          ? { reason: "disk_full", detail: "The data disk is full" }
+          : null;
+        if (this.failing === null) return;
+        break;
+      case "locked":
+      case "alive":
+        // "Too many clients", a locked catalog, or a wait for standbys: the server is alive (R9).
+        this.failing = /no space left|disk full/i.test(result.why)
+          ? { reason: "disk_full", detail: result.why }
+          : null;
+        break;
+      case "hung":
+        this.failing = { reason: "postmaster_hung", detail: result.why };
+    }
+    waker.wake();
+  }
+
+  /**
+   * A probe that k standbys of the rule have flushed is as good as a synchronous commit (R28, R38). Returns the end of
+   * the newest such probe.
+   */
+  confirm(standbys: readonly StandbyView[]): Lsn {
+    const rule = newestRule(this.#ctx.state);
+    if (!rule) return 0;
+    const newest = this.#unconfirmed.findLast(({ lsn }) =>
+      rule.standbys.filter((copy) =>
+        standbys.some((one) =>
+          isSameCopy(one.copy, copy) && one.flushLsn >= lsn
+        )
+      ).length >= rule.required
+    );
+    if (newest) {
+      this.#unconfirmed = this.#unconfirmed.filter(({ lsn }) =>
+        lsn > newest.lsn
+      );
+      this.acknowledgedAtMs = Math.max(
+        this.acknowledgedAtMs,
+        newest.startedAtMs,
+      );
+      this.#confirmedLsn = rule.required === 0 ? 0 : newest.lsn;
+    }
+    return this.#confirmedLsn;
+  }
+
+  forget(): void {
+    this.failing = null;
+    this.#unconfirmed = [];
+    this.#confirmedLsn = 0;
+    this.#stops += 1;
+  }
+}

@@ -1,0 +1,417 @@
+import { formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
+import {
+  continuesTimeline,
+  copyOfName,
+  type Epoch,
+  grantOf,
+  hasCopy,
+  isRuleChanging,
+  mustReconnect,
+  newestRule,
+  PLACEHOLDER_LIST,
+  stallTimeoutMs,
+  synchronousStandbyNames,
+  type SyncRule,
+  type Timeline,
+} from "../cluster/mod.ts";
+import { hasCode, type ReplicationRoles } from "../instance/mod.ts";
+import { type LocalView, UNGRANTED, wantsCheckpoint } from "../policy/mod.ts";
+import { BRIEFLY, type Context } from "./context.ts";
+import type { Observer } from "./observer.ts";
+import type { ServerControl, ServerParts } from "./server.ts";
+import type { ClusterParameters, ServerFiles } from "./server_files.ts";
+
+/** How long a promotion may take before it counts as failed. */
+const PROMOTE_TIMEOUT_MS = 10_000;
+/** How long one try of the barrier lasts. */
+const BARRIER_TIMEOUT_MS = 2000;
+/** How long a commit has to be seen waiting. */
+const SEE_WAITING_TIMEOUT_MS = 5000;
+/** How often the barrier's holders are counted. */
+const BARRIER_POLL_MS = 2;
+/** How long roles may take to be changed, and sessions under them to end. */
+const LOGINS_TIMEOUT_MS = 5000;
+/** How long the server may take to stop, to start and to promote. */
+const LOWER_TIMEOUT_MS = 60_000;
+/** How long the checkpoint after a promotion may take. */
+const CHECKPOINT_TIMEOUT_MS = 600_000;
+/** How long a checkpoint before a switchover may take. */
+const SWITCHOVER_TIMEOUT_MS = 120_000;
+
+/** How long the clients that reconnect after an opening have the machine to themselves. */
+const CLIENTS_FIRST_MS = 200;
+
+/** The steps of a winner and of a primary: sync rule, promotion, barrier, opening and checkpoints. */
+export class Primary {
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #parameters: ClusterParameters;
+  readonly #observer: Observer;
+  readonly #server: ServerControl;
+  #barrierPassedAtMs = 0;
+  /** The epoch in which a promotion with lower limits failed; 0 for none. */
+  #loweringFailed = 0;
+  /** The epoch on whose timeline this primary has made a checkpoint. */
+  #checkpointEpoch = 0;
+  #isCheckpointing = false;
+  /** The last switchover whose checkpoint has finished, and the one whose checkpoint runs; 0 for none. */
+  #checkpointed = 0;
+  #checkpointingFor = 0;
+
+  constructor(
+    { ctx, files, parameters, observer }: ServerParts,
+    server: ServerControl,
+  ) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#parameters = parameters;
+    this.#observer = observer;
+    this.#server = server;
+  }
+
+  view(): Pick<
+    LocalView,
+    "checkpointEpoch" | "checkpointed" | "checkpointingFor"
+  > {
+    return {
+      checkpointEpoch: this.#checkpointEpoch,
+      checkpointed: this.#checkpointed,
+      checkpointingFor: this.#checkpointingFor,
+    };
+  }
+
+  /** Has the server follow a rule: the placeholder for null (R18, R20). */
+  async applyRule(rule: SyncRule | null): Promise<void> {
+    const { log, server } = this.#ctx;
+    const files = this.#files;
+    const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
+    if (rule && server?.kind === "standby") {
+      return await this.#preparePromotion(rule, names);
+    }
+    const changed = await files.write({ names });
+    // The list in effect is unknown until the reload is confirmed.
+    if (changed) files.loaded({ rule: null });
+    if (files.rendered.rule === null) await files.reloadSettings();
+    if (names === "") files.mayHaveBeenEmpty = true;
+    if (rule) await this.#endOldSenders(rule);
+    files.loaded({ rule: rule?.number ?? 0 });
+    if (rule && changed) log("info", `Commits wait for ${names || "nobody"}`);
+  }
+
+  /**
+   * Prepares the promotion concurrently, because writes are down: sync rule and closing in one reload, the fillers, and
+   * the data's epoch (R17, R19, R22).
+   */
+  async #preparePromotion(rule: SyncRule, names: string): Promise<void> {
+    const { pg, state, store, log } = this.#ctx;
+    const grant = grantOf(state, rule.epoch);
+    await Promise.all([
+      store.enterEpoch(rule.epoch),
+      this.#server.close({ names }),
+      grant && pg.wal.createFillerHistory(grant.timeline),
+    ]);
+    if (names === "") this.#files.mayHaveBeenEmpty = true;
+    this.#files.loaded({ rule: rule.number });
+    log("info", `Commits will wait for ${names || "nobody"}`);
+  }
+
+  /**
+   * Terminates walsenders that may still use the old list. Commits that they released must precede the barrier, or it
+   * would not prove that the new rule's standbys hold them (R18, R20).
+   */
+  async #endOldSenders(rule: SyncRule): Promise<void> {
+    const { state, pg } = this.#ctx;
+    if (!isRuleChanging(state)) return;
+    const { replication } = await pg.status.observe(BRIEFLY);
+    await pg.sessions.endWalSenders(
+      replication.map(({ name }) => name).filter((name) => {
+        const named = copyOfName(name);
+        return named !== null && mustReconnect(state, rule, named.copy);
+      }),
+    );
+  }
+
+  /** Enables the members' replication roles and disconnects unwanted ones. */
+  async setLogins(members: ReplicationRoles): Promise<void> {
+    const { pg, log } = this.#ctx;
+    // pg_hba.conf must admit the roles before the report says so.
+    await this.#files.reconcileLogin();
+    for (
+      const role of await pg.logins.setReplicationRoles(members, {
+        timeoutMs: LOGINS_TIMEOUT_MS,
+      })
+    ) {
+      log(
+        "error",
+        `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
+      );
+    }
+    this.#observer.logins = {
+      roles: this.#ctx.server?.kind === "primary"
+        ? members
+        : this.#observer.logins.roles,
+      users: [],
+    };
+  }
+
+  /** Promotes. The announcement, the next observation and a first try of the barrier then run concurrently. */
+  async promoteAndAnnounce(
+    timeline: Timeline,
+    observe: () => Promise<unknown>,
+  ): Promise<void> {
+    const promoted = this.#promote(timeline);
+    const { rendered, mayHaveBeenEmpty } = this.#files;
+    const rule = newestRule(this.#ctx.state);
+    const isInForce = rule !== null && rendered.rule === rule.number &&
+      !mayHaveBeenEmpty && rule.standbys.length >= rule.required;
+    // If it fails, a later step retries.
+    const barrier = isInForce &&
+      this.commitBarrier(rule, false, promoted).catch(() => {});
+    try {
+      await promoted;
+      await Promise.all([
+        this.announcePromotion(this.#ctx.saved.epoch, timeline),
+        observe(),
+      ]);
+    } finally {
+      await barrier;
+    }
+  }
+
+  /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
+  async #promote(timeline: Timeline): Promise<void> {
+    const { pg, ports, log } = this.#ctx;
+    if (!await this.#tryPromoteWithLowerLimits(timeline)) {
+      await pg.wal.createFillerHistory(timeline);
+      const timeoutMs = Math.max(
+        PROMOTE_TIMEOUT_MS,
+        stallTimeoutMs(ports.state()),
+      );
+      await this.#observer.standby.whilePromoting(() =>
+        pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() })
+      );
+    }
+    log("info", `Promoted to timeline ${timeline}`);
+  }
+
+  /**
+   * Promotes with lower values of the settings that standbys must match, if so configured and this is a
+   * switchover. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
+   * epoch are already on disk and bind the restarted server, even if the agent dies meanwhile.
+   */
+  async #tryPromoteWithLowerLimits(timeline: Timeline): Promise<boolean> {
+    const { pg, state, log, saved: { epoch } } = this.#ctx;
+    const record = state.history.find((one) => one.epoch === epoch);
+    if (this.#loweringFailed === epoch || record?.kind !== "switchover") {
+      return false;
+    }
+    await this.#parameters.prepareStart();
+    const names = (await pg.files.settingsToLower()).join(", ");
+    if (names === "") return false;
+    log("info", `Restarting PostgreSQL during the promotion to lower ${names}`);
+    this.#observer.isLowering = true;
+    try {
+      await pg.promoteWithLowerLimits({
+        timeline,
+        timeoutMs: LOWER_TIMEOUT_MS,
+      });
+    } catch (error) {
+      this.#loweringFailed = epoch;
+      this.#parameters.fault = `${names} could not be lowered: ${
+        messageOf(error)
+      }`;
+      throw new Error(this.#parameters.fault);
+    } finally {
+      this.#observer.isLowering = false;
+    }
+    await this.#server.holdGuard();
+    this.#parameters.resetStatus();
+    return true;
+  }
+
+  /** Commits the fork point of the new timeline. Later positions belong to this epoch (R14). */
+  async announcePromotion(epoch: Epoch, timeline: Timeline): Promise<void> {
+    const { pg, ports, state, store, options: { id }, saved: { incarnation } } =
+      this.#ctx;
+    const grant = grantOf(state, epoch);
+    const switchLsn = grant && continuesTimeline(state, grant)
+      ? grant.startLsn
+      : (await pg.wal.history(timeline))?.switchLsn;
+    if (switchLsn === undefined || incarnation === null) {
+      throw new Error(`There is no history of timeline ${timeline}`);
+    }
+    if (switchLsn < (grant?.startLsn ?? 0)) {
+      await store.enterEpoch(UNGRANTED);
+      throw new Error(
+        `Recovery ended at ${
+          formatLsn(switchLsn)
+        }, before the position that won the epoch: check this node's disk`,
+      );
+    }
+    const result = await ports.propose({
+      type: "promoted",
+      epoch,
+      winner: { id, incarnation },
+      switchLsn,
+      atMs: ports.wallMs(),
+    });
+    if (result.kind === "refused") throw new Error(result.why);
+  }
+
+  /**
+   * Passes the barrier: a synchronous commit returns, and k of the rule's copies are seen to hold it. That
+   * it returns proves nothing by itself (T8), so where the list may have been empty a commit must first be
+   * seen waiting under the placeholder (R20).
+   */
+  async commitBarrier(
+    rule: SyncRule,
+    seeWaiting: boolean,
+    after?: Promise<void>,
+  ): Promise<void> {
+    const { pg, log, clock, stopping: { signal } } = this.#ctx;
+    if (seeWaiting) {
+      await this.applyRule(null);
+      if (!await pg.isCommitWaiting({ timeoutMs: SEE_WAITING_TIMEOUT_MS })) {
+        throw new Error(
+          "No commit was seen waiting under the placeholder name",
+        );
+      }
+      this.#files.mayHaveBeenEmpty = false;
+      log("info", "A commit was seen waiting under the placeholder name");
+      await this.applyRule(rule);
+    }
+    const timeoutMs = BARRIER_TIMEOUT_MS;
+    const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
+      throw hasCode(error, "timeout")
+        ? new Error("Its first commit waits for a standby to confirm it")
+        : error;
+    });
+    const isHeld = await pollUntil(
+      async () => await this.#countHolders(rule, lsn) >= rule.required || null,
+      { clock, timeoutMs, everyMs: BARRIER_POLL_MS, signal },
+    );
+    if (!isHeld) {
+      throw new Error(
+        `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
+      );
+    }
+    this.#server.barrierRule = rule.number;
+    this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock
+      .nowMs();
+    log("info", `The barrier of rule ${rule.number} has passed`);
+  }
+
+  async #countHolders(rule: SyncRule, lsn: Lsn): Promise<number> {
+    if (rule.required === 0) return 0;
+    const { replication } = await this.#ctx.pg.status.observe(BRIEFLY);
+    const holders = new Set<string>();
+    for (const { name, flushLsn } of replication) {
+      const named = copyOfName(name);
+      if (named?.epoch !== rule.epoch || (flushLsn ?? 0) < lsn) continue;
+      if (hasCopy(rule.standbys, named.copy)) holders.add(name);
+    }
+    return holders.size;
+  }
+
+  /** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
+  async announceOpening(epoch: Epoch, rule: number): Promise<void> {
+    const {
+      pg,
+      ports,
+      state,
+      store,
+      log,
+      nowMs,
+      options: { id },
+      saved: { incarnation },
+    } = this.#ctx;
+    if (incarnation === null) {
+      throw new Error("This node has no valid data directory");
+    }
+    const atMs = ports.wallMs();
+    const record = state.history.find((one) => one.epoch === epoch);
+    const proposed = ports.propose({
+      type: "opened",
+      epoch,
+      winner: { id, incarnation },
+      rule,
+      barrierAtMs: Math.round(atMs - (nowMs - this.#barrierPassedAtMs)),
+      gapMs: !record || record.kind === "founding"
+        ? null
+        : Math.max(0, Math.round(atMs - record.lostAtMs)),
+      atMs,
+    });
+    // The open pg_hba.conf is written while the proposal is pending, but reloaded only after it is committed.
+    this.#files.loaded({ hba: null });
+    const [result] = await Promise.all([
+      proposed,
+      this.#files.write({ hba: "open" }),
+    ]);
+    if (result.kind === "refused") throw new Error(result.why);
+    await pg.reload({ settle: false });
+    this.#files.loaded({ hba: "open" });
+    log("info", `Open as primary (epoch ${store.saved.epoch})`);
+  }
+
+  /**
+   * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
+   * or fence the primary (R6, R28, R30). If it fails, the switchover is cancelled while the primary still serves.
+   */
+  async checkpointFor(handover: number): Promise<void> {
+    const { pg, ports, store, log, warn, waker } = this.#ctx;
+    this.#checkpointingFor = handover;
+    try {
+      await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS });
+      this.#checkpointed = handover;
+    } catch (error) {
+      log(
+        "warning",
+        `Cancelling the switchover after a failed checkpoint: ${
+          messageOf(error)
+        }`,
+      );
+      await ports.propose({
+        type: "drop_handover",
+        epoch: store.saved.epoch,
+        number: handover,
+      }).catch(warn);
+    }
+    this.#checkpointingFor = 0;
+    waker.wake();
+  }
+
+  /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
+  keepCheckpointed(): void {
+    const { options: { id }, ports, state, saved, view, tasks } = this.#ctx;
+    if (this.#isCheckpointing || !view) return;
+    const isAwaited = state.members.keys().some((other) =>
+      other !== id && ports.awaitsCheckpoint(other)
+    );
+    if (!wantsCheckpoint(state, view, isAwaited)) return;
+    tasks.own(
+      this.#checkpointIn(
+        saved.epoch,
+        state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0,
+      ),
+    );
+  }
+
+  async #checkpointIn(epoch: Epoch, delayMs: number): Promise<void> {
+    const ctx = this.#ctx;
+    this.#isCheckpointing = true;
+    try {
+      await ctx.pause(delayMs);
+      await ctx.pg.ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
+      this.#checkpointEpoch = epoch;
+      ctx.waker.wake();
+    } catch (error) {
+      ctx.log(
+        "info",
+        `The checkpoint after the promotion failed and will be retried: ${
+          messageOf(error)
+        }`,
+      );
+    }
+    this.#isCheckpointing = false;
+  }
+}

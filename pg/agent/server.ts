@@ -1,0 +1,460 @@
+import { messageOf, pollUntil } from "../../base/mod.ts";
+import {
+  applicationName,
+  type Epoch,
+  grantOf,
+  newestEpoch,
+  PLACEHOLDER_LIST,
+  slotName,
+  synchronousStandbyNames,
+  type SyncRule,
+  UNCOUNTED,
+} from "../cluster/mod.ts";
+import {
+  admitsNoQuery,
+  type Guard,
+  type GuardOptions,
+  hasCode,
+} from "../instance/mod.ts";
+import type {
+  ServerView,
+  UnloggedReport,
+  UpstreamMember,
+} from "../policy/mod.ts";
+import { BRIEFLY, type Context, type Reports, Stopwatch } from "./context.ts";
+import type { Observer } from "./observer.ts";
+import type { AgentOptions } from "./ports.ts";
+import type { ClusterParameters, ServerFiles } from "./server_files.ts";
+
+/** How long the walreceiver has to end. */
+const CUT_TIMEOUT_MS = 5000;
+/** The pause between two looks at a replay that is nearly done, and at one that has more than a megabyte left. */
+const REPLAY_POLL_MS = { short: 2, long: 20 };
+
+/** How long sessions have to end. */
+const END_SESSIONS_TIMEOUT_MS = 5000;
+/** How long to wait for a start. If recovery takes longer, the agent's loop continues. */
+const START_TIMEOUT_MS = 3000;
+/** A primary's start needs no recovery. Afterwards `standby.signal` is back, so it must have looked for that file. */
+const PRIMARY_START_TIMEOUT_MS = 15_000;
+/** The same after a rewind, when PostgreSQL may need to stream before it accepts queries. */
+const REWOUND_START_TIMEOUT_MS = 300;
+/** How long a standby's stop waits for the routers. A container gets ten seconds for all of its stop. */
+const HOLD_TIMEOUT_MS = 6000;
+const HOLD_POLL_MS = 5;
+/** The report carries the progress of this node's own router. */
+const HOLD_REPORT_MS = 50;
+/** The interval between checks of the server log's size. */
+const LOG_INTERVAL_MS = 2000;
+/** The interval between checks that an outside start would yield a closed standby. */
+const CLOSED_INTERVAL_MS = 5000;
+/** The timeout of the check for settings below those of the primary. */
+const SHORTAGE_TIMEOUT_MS = 2000;
+
+/** How long a standby that has reached its new primary may take to stream. */
+const DEAD_TIMELINE_MS = 3000;
+/** With more unlogged files, the report lists none, and routers must assume the worst. */
+const MAX_UNLOGGED_FILES = 1000;
+
+/** The parts of an agent that its steps act on. */
+export interface ServerParts {
+  readonly ctx: Context;
+  readonly files: ServerFiles;
+  readonly parameters: ClusterParameters;
+  readonly observer: Observer;
+  readonly reports: Reports;
+}
+
+/** The interval of the agent's timer, which runs whatever its loop waits for. */
+export function heartbeatIntervalMs(
+  { electionTimeoutMs }: AgentOptions,
+): number {
+  return electionTimeoutMs / 4;
+}
+
+/** Starts, stops, opens and closes PostgreSQL, changes its upstream, and keeps its guard. */
+export class ServerControl {
+  /** The sync rule whose barrier has passed since PostgreSQL started or closed; 0 for none (R20). */
+  barrierRule = 0;
+  /** What the unlogged relations held when this primary shut down. Routers need it to tell what a session has lost. */
+  unlogged: UnloggedReport | null = null;
+  readonly #ctx: Context;
+  readonly #files: ServerFiles;
+  readonly #parameters: ClusterParameters;
+  readonly #observer: Observer;
+  readonly #reports: Reports;
+  /** A start in recovery waits for this, because it empties the unlogged relations. */
+  #listingUnlogged: Promise<void> | null = null;
+  #guard: Guard | null = null;
+  /** The options of the last guard, as JSON. */
+  #guardWanted: string | null = null;
+  #guardExpectsBeats = false;
+  /** Infinite during a check. */
+  #logCheckedAtMs: number;
+  #closedCheckedAtMs: number;
+  /** Measures the epoch whose timeline the standby knows and does not follow. */
+  readonly #stuck = new Stopwatch();
+  /** The last epoch in which it was restarted for that. */
+  #restartedEpoch = 0;
+
+  constructor({ ctx, files, parameters, observer, reports }: ServerParts) {
+    this.#ctx = ctx;
+    this.#files = files;
+    this.#parameters = parameters;
+    this.#observer = observer;
+    this.#reports = reports;
+    this.#logCheckedAtMs = this.#closedCheckedAtMs = ctx.nowMs;
+  }
+
+  /** Starts a closed standby without upstream, with the placeholder in its list (R5, R12, R25). */
+  async startStandby(): Promise<void> {
+    const { pg, store } = this.#ctx;
+    if (pg.processes.isOccupied()) await pg.stop("immediate");
+    await this.#listingUnlogged;
+    const timeoutMs = store.saved.rewound > 0
+      ? REWOUND_START_TIMEOUT_MS
+      : START_TIMEOUT_MS;
+    await this.#startClosed(null, () => pg.start({ timeoutMs }));
+  }
+
+  /** Starts a closed primary. Its epoch is on disk before it writes WAL (R42). */
+  async startPrimary(rule: SyncRule): Promise<void> {
+    const { pg, store } = this.#ctx;
+    await store.enterEpoch(rule.epoch);
+    await this.#startClosed(
+      rule,
+      () => pg.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }),
+    );
+    await this.holdGuard();
+  }
+
+  async #startClosed(
+    rule: SyncRule | null,
+    start: () => Promise<void>,
+  ): Promise<void> {
+    const { log, store, failures } = this.#ctx;
+    const files = this.#files;
+    const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
+    const rendered = {
+      hba: "closed",
+      rule: rule?.number ?? 0,
+      upstream: null,
+    } as const;
+    await this.#parameters.prepareStart();
+    await files.write({ upstream: null, names, hba: "closed" });
+    // The server may come up although its start reports an error, as on a full disk.
+    files.loaded(rendered);
+    await store.update({ upstream: null });
+    log(
+      "info",
+      `Starting PostgreSQL as a closed ${rule ? "primary" : "standby"}`,
+    );
+    this.#parameters.isStartPending = true;
+    try {
+      await start();
+    } catch (error) {
+      if (
+        hasCode(error, "start_failed") &&
+        !await this.#parameters.revert(messageOf(error))
+      ) failures.failedStarts += 1;
+      if (!hasCode(error, "timeout")) throw error;
+      log("info", "PostgreSQL is still starting");
+    }
+    this.forget();
+    files.loaded(rendered);
+    // The list was in the files before the server came up (T8).
+    files.mayHaveBeenEmpty = names === "";
+  }
+
+  /** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
+  async noteStarted({ kind }: ServerView): Promise<void> {
+    const { failures, store } = this.#ctx;
+    if (kind !== "standby" && kind !== "primary") return;
+    failures.failedStarts = 0;
+    if (this.#parameters.isStartPending) await this.#parameters.prove();
+    if (store.saved.rewound > 0) await store.update({ rewound: 0 });
+  }
+
+  /** Ends PostgreSQL with all of its processes (R23). */
+  async stop(mode: "fast" | "immediate", why: string): Promise<void> {
+    const { pg, log, ports, server } = this.#ctx;
+    if (mode === "fast") await this.awaitHeldReaders();
+    log("info", `Stopping PostgreSQL (${mode}): ${why}`);
+    await pg.stop(mode, {
+      skipsArchiver: ports.state().phase.kind === "sealing" &&
+        ports.keepsUnarchivedWal(),
+      ends: this.#observer.logical.slotReaderPids,
+    });
+    this.forget();
+    if (server?.kind === "primary" && mode === "fast") {
+      this.#listingUnlogged = this.#listUnlogged();
+    }
+  }
+
+  async #listUnlogged(): Promise<void> {
+    const { pg, saved: { epoch }, waker } = this.#ctx;
+    const files = await pg.data.listFilledUnlogged().catch(() => null);
+    this.unlogged = {
+      epoch,
+      filled: files && files.length <= MAX_UNLOGGED_FILES ? files : null,
+    };
+    waker.wake();
+  }
+
+  /** Before an open standby stops on purpose, the routers hold its sessions (R36). A failover ends the wait. */
+  async awaitHeldReaders(): Promise<void> {
+    const { view, ports, clock, nowMs: sinceMs } = this.#ctx;
+    const isOpen = (): boolean => ports.state().phase.kind === "open";
+    if (view?.server.kind !== "standby" || view.rendered.hba !== "open") return;
+    if (!isOpen() || !ports.hasLeader() || ports.isRemoved()) return;
+    this.#reports.serverStops(true);
+    await pollUntil(() => {
+      this.#reports.repeat(HOLD_REPORT_MS);
+      return !isOpen() || ports.areSessionsHeld(clock.nowMs() - sinceMs) ||
+        null;
+    }, { clock, timeoutMs: HOLD_TIMEOUT_MS, everyMs: HOLD_POLL_MS });
+  }
+
+  /** Resets all state about the stopped server. */
+  forget(): void {
+    this.#files.loaded({ hba: null, rule: null, upstream: null });
+    this.#files.mayHaveBeenEmpty = true;
+    this.#files.recordDrift([], 0);
+    this.barrierRule = 0;
+    this.#observer.forget();
+    this.#reports.serverStops(false);
+  }
+
+  /** Opens PostgreSQL to clients, then records that. */
+  async open(): Promise<void> {
+    await this.#files.apply({ hba: "open" });
+    this.#files.loaded({ hba: "open" });
+    const { server, saved, log } = this.#ctx;
+    log(
+      "info",
+      `Open as ${
+        server?.kind === "primary" ? "primary" : "standby"
+      } (epoch ${saved.epoch})`,
+    );
+  }
+
+  /** Lets only control and replication in, and ends all other sessions (R22). */
+  async close(beside: { readonly names?: string } = {}): Promise<void> {
+    const { pg } = this.#ctx;
+    const files = this.#files;
+    // Terminated sessions may leave commits that no standby holds, so a new barrier is needed (R28).
+    this.barrierRule = 0;
+    await files.write({ hba: "closed", ...beside });
+    // If the rest fails, the server must not count as open.
+    if (files.rendered.hba === "open") files.loaded({ hba: "closing" });
+    const limit = { timeoutMs: END_SESSIONS_TIMEOUT_MS };
+    const closeBySignals = (): Promise<number> => {
+      // Nothing confirms which list of standbys was loaded, so the barrier must (R20).
+      files.mayHaveBeenEmpty = true;
+      return pg.sessions.closeBySignals(limit);
+    };
+    const left = this.#ctx.isAnswering
+      ? await pg.reload().then(() => pg.sessions.endSessions(limit)).catch((
+        error,
+      ) => admitsNoQuery(error) ? closeBySignals() : Promise.reject(error))
+      : await closeBySignals();
+    if (left > 0) {
+      const why = `Could not terminate ${left} sessions`;
+      // A standby loses nothing by a stop, and may be all that can take over.
+      if (this.#ctx.server?.kind === "standby") {
+        await this.stop("immediate", why);
+      }
+      throw new Error(why);
+    }
+    files.loaded({ hba: "closed" });
+  }
+
+  /** Ends the stream for good, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */
+  async cutUpstream(pledge = 0): Promise<void> {
+    const { pg, store } = this.#ctx;
+    await this.#files.write({ upstream: null });
+    this.#files.loaded({ upstream: null });
+    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });
+    await store.update({ upstream: null, pledge });
+  }
+
+  /** Saves the epoch and upstream, then starts streaming (R15). */
+  async follow(upstream: UpstreamMember): Promise<void> {
+    await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
+    await this.#stream(upstream);
+    this.#ctx.log(
+      "info",
+      `Following node ${upstream.id} (epoch ${upstream.epoch})`,
+    );
+  }
+
+  /** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */
+  async recoverFrom(upstream: UpstreamMember): Promise<void> {
+    await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
+    await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
+    this.#ctx.log("info", `Recovering from node ${upstream.id}`);
+  }
+
+  /** Streams from another sealed member, within an attempt (R16). `follows` is the epoch of that member's WAL. */
+  async catchUp(upstream: UpstreamMember, follows: Epoch): Promise<void> {
+    await this.#ctx.store.update({ epoch: follows, upstream });
+    await this.#stream(upstream);
+  }
+
+  async #stream(upstream: UpstreamMember): Promise<void> {
+    const { state, saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
+    const member = state.members.get(upstream.id);
+    if (!member || incarnation === null) {
+      throw new Error(`Node ${upstream.id} is no data member`);
+    }
+    this.#observer.standby.upstream.restart(nowMs);
+    await this.#files.apply({
+      upstream: {
+        host: member.host,
+        port: member.port,
+        applicationName: applicationName({ id, incarnation }, upstream.epoch),
+        slotName: slotName(id),
+      },
+    });
+    this.#files.loaded({ upstream });
+  }
+
+  /** Resumes a paused replay, and terminates the sessions that it waits for (R13, R40). */
+  async unblockReplay(): Promise<void> {
+    const { pg, log, server, waker } = this.#ctx;
+    if (server?.kind !== "standby") return;
+    if (!server.unanswered) await this.#observer.standby.resumeReplay();
+    const sessions = server.isReplayBlocked
+      ? await pg.sessions.endReplayBlockers(BRIEFLY)
+      : 0;
+    if (sessions > 0) {
+      log(
+        "warning",
+        "Terminated the sessions that blocked replay, because this standby is needed",
+        { sessions },
+      );
+    }
+    const isLong = sessions > 0 || server.endLsn - server.replayLsn > 2 ** 20;
+    await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
+  }
+
+  /**
+   * A standby pauses replay if certain settings are below its primary's. A restart raises them to the values in
+   * pg_control (T30).
+   */
+  async restartWithPrimaryLimits(): Promise<void> {
+    const { server, pg } = this.#ctx;
+    const { standby } = this.#observer;
+    if (
+      server?.kind !== "standby" || server.unanswered ||
+      !standby.takePauseCheck()
+    ) return;
+    const short = await pg.status.settingsBelowPrimary({
+      timeoutMs: SHORTAGE_TIMEOUT_MS,
+    });
+    if (short.length > 0) {
+      return await this.stop(
+        "fast",
+        `The primary has higher values of ${short.join(", ")}`,
+      );
+    }
+    // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
+    if (!server.streaming) await standby.resumeReplay();
+  }
+
+  /**
+   * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL.
+   * It then refuses all timelines that do not descend from it. A start aims at the newest one.
+   */
+  async leaveDeadTimeline(): Promise<void> {
+    const { view, server, state, pg } = this.#ctx;
+    const grant = grantOf(state, newestEpoch(state));
+    const isBehind = grant?.promoted &&
+      view?.saved.upstream?.epoch === grant.epoch &&
+      server?.kind === "standby" && !server.streaming &&
+      server.timeline < grant.timeline &&
+      await pg.wal.history(grant.timeline) !== null;
+    const stuckMs = this.#stuck.unchangedMs(
+      isBehind ? grant.epoch : 0,
+      this.#ctx.nowMs,
+    );
+    if (
+      !isBehind || stuckMs < DEAD_TIMELINE_MS ||
+      this.#restartedEpoch === grant.epoch || !server.replayDone
+    ) return;
+    this.#restartedEpoch = grant.epoch;
+    await this.stop(
+      "fast",
+      `It does not follow timeline ${grant.timeline}, whose history it has`,
+    );
+  }
+
+  /** The periodic chores. They run between steps, because a reload during one could activate prepared files too early (R22). */
+  async maintain(): Promise<void> {
+    const ctx = this.#ctx;
+    const { pg } = ctx;
+    // The next start must be that of a closed standby, whoever orders it (R25).
+    if (ctx.isUp && ctx.nowMs - this.#closedCheckedAtMs >= CLOSED_INTERVAL_MS) {
+      this.#closedCheckedAtMs = ctx.nowMs;
+      await pg.keepClosed();
+    }
+    if (ctx.isUp && ctx.ports.takeReloadRequest()) {
+      await pg.keepClosed();
+      await pg.reload({ settle: false });
+    }
+    if (ctx.nowMs - this.#logCheckedAtMs < LOG_INTERVAL_MS) return;
+    // In the background, because the disk may be slow.
+    this.#logCheckedAtMs = Infinity;
+    ctx.tasks.own(
+      pg.serverLog.rotate().catch(ctx.warn).then(() => {
+        this.#logCheckedAtMs = ctx.nowMs;
+      }),
+    );
+  }
+
+  /**
+   * Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). In mode `off` failover
+   * relies on time alone, so the grace period is shorter, and an agent that hangs counts as dead (R30).
+   */
+  async holdGuard(): Promise<void> {
+    const { options, pg, state: { mode, members } } = this.#ctx;
+    const { agentGraceMs, electionTimeoutMs } = options;
+    const isAlone = members.size === 1;
+    const how: GuardOptions = mode === "off" && !isAlone
+      ? {
+        graceMs: Math.min(agentGraceMs, electionTimeoutMs),
+        heartbeatMs: heartbeatIntervalMs(options),
+      }
+      : { graceMs: agentGraceMs };
+    const wanted = JSON.stringify({ ...how, isAlone });
+    if (this.#guardWanted === wanted) return;
+    // Start the new guard before releasing the old one.
+    const former = this.#guard;
+    this.#guard = await pg.processes.startGuard(how);
+    this.#guardExpectsBeats = how.heartbeatMs !== undefined;
+    await former?.release();
+    // No other member could be granted (R39). The guard was started only to dismiss that of an earlier agent.
+    if (isAlone) await this.releaseGuard();
+    this.#guardWanted = wanted;
+  }
+
+  /** Lets the guard go; PostgreSQL stays as it is. */
+  async releaseGuard(): Promise<void> {
+    const guard = this.#guard;
+    this.#guard = this.#guardWanted = null;
+    await guard?.release();
+  }
+
+  /** Starts a guard for a primary that an earlier agent left running. A standby needs none. */
+  async reconcileGuard(): Promise<void> {
+    const { server } = this.#ctx;
+    if (server?.kind === "primary") await this.holdGuard();
+    else if (server?.kind === "standby" && server.streaming) {
+      await this.releaseGuard();
+    }
+  }
+
+  beatGuard(): void {
+    if (this.#guardExpectsBeats) this.#guard?.beat();
+  }
+}

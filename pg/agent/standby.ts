@@ -1,0 +1,346 @@
+import {
+  type Clock,
+  type Lsn,
+  nullIfMissing,
+  type PortState,
+  withDeadline,
+  withTimeout,
+} from "../../base/mod.ts";
+import type { MemberId } from "../cluster/mod.ts";
+import type { OutsideView, ServerObservation } from "../instance/mod.ts";
+import type { LocalView, StandbyServer, WalEnd } from "../policy/mod.ts";
+import { BRIEFLY, type Context } from "./context.ts";
+
+/** How long replay may be paused before the agent checks for insufficient settings. */
+const PAUSED_MS = 1000;
+/** How long after a grant a standby is urged to stream. */
+const HURRY_MS = 1000;
+/** How long to wait for a refusal. A timeout proves nothing. */
+const REFUSAL_TIMEOUT_MS = 50;
+
+/** What is seen of a standby, with a query or without. */
+interface StandbySigns extends
+  Pick<
+    StandbyServer,
+    | "receiver"
+    | "streaming"
+    | "isReplayBlocked"
+    | "sessions"
+    | "unanswered"
+    | "replayLsn"
+    | "timeline"
+  > {
+  readonly activity: UpstreamActivity | null;
+  readonly receiveLsn: Lsn;
+  /** Replay counts as done if the WAL ends here or before. */
+  readonly doneLsn: Lsn;
+}
+
+/** An observation of the walreceiver's activity. */
+interface UpstreamActivity {
+  /** A value that changes with every message. */
+  readonly messageId: string;
+  /** How long ago the last message came, by the server's clock, which may jump. */
+  readonly agoMs: number;
+}
+
+/** Observes a standby's replay and its upstream (R7, R13). */
+export class Standby {
+  readonly upstream: UpstreamWatch;
+  /** Whether the search for the end of WAL has more to read. */
+  isReading = false;
+  readonly #ctx: Context;
+  #pausedSinceMs: number | null = null;
+  /** The startup process, if it waited for WAL. */
+  #waitingPid: number | null = null;
+  /** The last replay position that a query returned. */
+  #replayLsn: Lsn | null = null;
+  /** The postmaster that this agent has asked to promote. */
+  #promotingPid: number | null = null;
+
+  constructor(ctx: Context) {
+    this.#ctx = ctx;
+    this.upstream = new UpstreamWatch(ctx.nowMs);
+  }
+
+  /** Builds the view of a standby from its answer. */
+  observe(postmaster: number, seen: ServerObservation): Promise<StandbyServer> {
+    const { receiver, isReplayBlocked, sessions } = seen;
+    const receiveLsn = seen.receiveLsn ?? 0;
+    const replayLsn = seen.replayLsn ?? 0;
+    const streaming = receiver?.status === "streaming";
+    this.#pausedSinceMs = seen.replayPaused
+      ? this.#pausedSinceMs ?? this.#ctx.nowMs
+      : null;
+    this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
+    this.#replayLsn = seen.replayLsn;
+    return this.#viewOf(postmaster, {
+      // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
+      activity: receiver && receiver.status !== "connecting"
+        ? {
+          messageId: `${receiver.lastMessageAt} ${receiveLsn}`,
+          agoMs: receiver.heardAgoMs ?? 0,
+        }
+        : null,
+      receiver: receiver !== null ||
+        (seen.settings.get("primary_conninfo") ?? "") !== "",
+      streaming,
+      receiveLsn,
+      replayLsn,
+      doneLsn: replayLsn,
+      timeline: streaming ? receiver.receivedTli : seen.timeline,
+      isReplayBlocked,
+      sessions,
+      unanswered: null,
+    });
+  }
+
+  /**
+   * Builds the view of a standby that answers no query (R37). Replay is known only to the segment. That is enough,
+   * because a promotion replays the rest.
+   */
+  async observeFromOutside(
+    postmaster: number,
+    { receiver, replaying, isReplayBlocked, timeline }: OutsideView,
+    hasUpstream: boolean,
+    unanswered: string,
+  ): Promise<StandbyServer> {
+    const flushLsn = receiver?.flushLsn ?? null;
+    return await this.#viewOf(postmaster, {
+      activity: flushLsn === null
+        ? null
+        : { messageId: `${flushLsn}`, agoMs: 0 },
+      receiver: receiver !== null || hasUpstream,
+      streaming: flushLsn !== null,
+      receiveLsn: flushLsn ?? 0,
+      replayLsn: Math.max(this.#replayLsn ?? 0, replaying?.startLsn ?? 0),
+      doneLsn: isReplayBlocked ? 0 : replaying?.endLsn ?? Infinity,
+      timeline: await this.#ctx.pg.wal.timelineAt(flushLsn ?? 0) ?? timeline,
+      isReplayBlocked,
+      sessions: 0,
+      unanswered,
+    });
+  }
+
+  async #viewOf(
+    postmaster: number,
+    { activity, receiveLsn, doneLsn, ...signs }: StandbySigns,
+  ): Promise<StandbyServer> {
+    const { server: last, saved, nowMs } = this.#ctx;
+    // The new timeline is in the files before recovery ends. That must not look like a promotion without a grant.
+    if (this.#promotingPid === postmaster && last?.kind === "standby") {
+      return last;
+    }
+    const { upstream } = this;
+    const { streaming, replayLsn } = signs;
+    this.isReading = false;
+    const [end, port] = await Promise.all([
+      streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
+      streaming || !saved.upstream
+        ? "listening" as const
+        : this.#probePort(saved.upstream.id),
+    ]);
+    const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
+    const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
+    if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
+    upstream.recordActivity(activity, nowMs);
+    return {
+      ...signs,
+      kind: "standby",
+      endLsn,
+      isEndKnown: end !== null,
+      replayDone,
+      // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
+      timeline: end?.timeline ?? signs.timeline,
+      silentMs: nowMs - upstream.messageAtMs,
+      refused: saved.upstream !== null && upstream.recordPort(port),
+      unreachedMs: streaming ? 0 : upstream.unreachedMs(nowMs),
+    };
+  }
+
+  async #probePort(id: MemberId): Promise<PortState["kind"]> {
+    const { state, clock, machine } = this.#ctx;
+    const member = state.members.get(id);
+    return member
+      ? await this.upstream.probePort(
+        clock,
+        (signal) => machine.probePort(member, signal),
+      )
+      : "unknown";
+  }
+
+  /** Goes on with the search for the end of WAL in the files; null until it has got there (R37). */
+  async readWalEnd(
+    postmaster: number,
+    replayLsn: Lsn | null,
+  ): Promise<WalEnd | null> {
+    const { saved, pg } = this.#ctx;
+    const run = `${postmaster} ${saved.incarnation} ${
+      postmaster ? 0 : saved.rewound
+    }`;
+    const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
+    this.isReading = end === "reading";
+    return end === "reading" ? null : end;
+  }
+
+  /** Runs a promotion. Until it fails, the standby counts as it was before. */
+  async whilePromoting(promote: () => Promise<void>): Promise<void> {
+    this.#promotingPid = (await this.#ctx.pg.processes.postmaster())?.pid ??
+      null;
+    try {
+      await promote();
+    } catch (error) {
+      this.#promotingPid = null;
+      throw error;
+    }
+  }
+
+  /**
+   * Resumes a paused replay, which blocks any change of upstream (R12, T37). A pause caused by insufficient settings
+   * needs a restart instead (T30).
+   */
+  async resumeReplay(): Promise<void> {
+    const { pg, log } = this.#ctx;
+    if (this.#pausedSinceMs === null) return;
+    if ((await pg.status.settingsBelowPrimary(BRIEFLY)).length > 0) return;
+    log("info", "Resuming the replay that somebody has paused");
+    await pg.query("select pg_catalog.pg_wal_replay_resume()", [], BRIEFLY);
+    this.#pausedSinceMs = null;
+  }
+
+  /** Whether a paused replay is due for a check. If so, the wait for the next check begins. */
+  takePauseCheck(): boolean {
+    const { nowMs } = this.#ctx;
+    if (nowMs - (this.#pausedSinceMs ?? nowMs) < PAUSED_MS) return false;
+    this.#pausedSinceMs = nowMs;
+    return true;
+  }
+
+  /**
+   * When the old timeline's stream ends, the startup process sleeps for up to `wal_retrieve_retry_interval` before it
+   * asks for the new one, and the barrier waits as long. A signal ends that sleep.
+   */
+  hurry({ server, saved, phaseMs }: LocalView): void {
+    const { state: { phase }, pg } = this.#ctx;
+    const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS &&
+      saved.upstream?.epoch === phase.epoch;
+    if (!isAwaited || server.kind !== "standby" || server.streaming) return;
+    if (this.#waitingPid !== null) {
+      pg.processes.signal(this.#waitingPid, "SIGHUP");
+    }
+    this.#waitingPid = null;
+  }
+
+  /**
+   * An idle primary without its agent sends nothing for seconds. If its postmaster answers, that counts as a message on
+   * the stream, so that a dead agent is not taken for a dead primary (R7).
+   */
+  async pingUnattended(overdueMs: number): Promise<void> {
+    const ctx = this.#ctx;
+    const { server, saved: { upstream }, nowMs: sentAtMs } = ctx;
+    const member = ctx.state.members.get(upstream?.id ?? 0);
+    if (server?.kind !== "standby" || !server.streaming) return;
+    if (!member || ctx.ports.silentMsOf(member.id) < overdueMs) return;
+    try {
+      await withDeadline(
+        ctx.clock,
+        ctx.options.electionTimeoutMs,
+        ctx.stopping.signal,
+        (signal) => ctx.machine.ping(member, signal),
+      );
+    } catch {
+      return;
+    }
+    if (ctx.saved.upstream !== upstream) return;
+    this.upstream.messageAtMs = Math.max(this.upstream.messageAtMs, sentAtMs);
+    ctx.expireView();
+    ctx.waker.wake();
+  }
+
+  /** Forgets the replay of a stopped server. */
+  forget(): void {
+    this.#pausedSinceMs =
+      this.#waitingPid =
+      this.#replayLsn =
+      this.#promotingPid =
+        null;
+    this.isReading = false;
+  }
+}
+
+/** The signs of life of a standby's upstream. */
+export class UpstreamWatch {
+  messageAtMs: number;
+  #messageId = "";
+  #checkedAtMs = -Infinity;
+  /** The start of the wait for a stream, moved on by the time spent on replay. */
+  #unreachedSinceMs: number;
+  /** Whether its port has refused a connection, with no sign of life since. */
+  #isRefusing = false;
+  #isProbing = false;
+
+  constructor(nowMs: number) {
+    this.messageAtMs = this.#unreachedSinceMs = nowMs;
+  }
+
+  /** Restarts the measurement of silence for a new upstream. */
+  restart(nowMs: number): void {
+    this.messageAtMs = nowMs;
+    this.#isRefusing = false;
+  }
+
+  /** PostgreSQL's clock may jump, so the time of a message is clamped to the interval since the last observation. */
+  recordActivity(sign: UpstreamActivity | null, nowMs: number): void {
+    if (sign && sign.messageId !== this.#messageId) {
+      this.#messageId = sign.messageId;
+      this.messageAtMs = Math.min(
+        nowMs,
+        Math.max(this.messageAtMs, this.#checkedAtMs, nowMs - sign.agoMs),
+      );
+    }
+    this.#checkedAtMs = nowMs;
+  }
+
+  /**
+   * Leaves the time since the last observation out of `unreachedMs`: the standby had local WAL to replay, and so did
+   * not ask for a stream. The silence before that still counts.
+   */
+  recordReplaying(nowMs: number): void {
+    this.#unreachedSinceMs = nowMs -
+      Math.max(0, this.unreachedMs(this.#checkedAtMs));
+  }
+
+  /** How long the standby has waited in vain for a message. */
+  unreachedMs(nowMs: number): number {
+    return nowMs - Math.max(this.messageAtMs, this.#unreachedSinceMs);
+  }
+
+  /**
+   * Returns whether the port counts as refusing. Silence does not undo a refusal: a killed container refuses
+   * connections only for a moment, until the engine removes its name and address.
+   */
+  recordPort(port: PortState["kind"]): boolean {
+    if (port !== "unknown") this.#isRefusing = port === "refused";
+    return this.#isRefusing;
+  }
+
+  /**
+   * Probes the port without delaying a failover. No signal ends a name lookup, and a lost DNS query takes seconds. Each
+   * lookup holds a thread, so only one probe runs at a time.
+   */
+  async probePort(
+    clock: Clock,
+    probe: (signal: AbortSignal) => Promise<PortState>,
+  ): Promise<PortState["kind"]> {
+    if (this.#isProbing) return "unknown";
+    this.#isProbing = true;
+    const ending = new AbortController();
+    const probing = probe(ending.signal).finally(() => this.#isProbing = false);
+    const result = await withTimeout(probing, {
+      clock,
+      timeoutMs: REFUSAL_TIMEOUT_MS,
+    });
+    ending.abort();
+    return result?.value.kind ?? "unknown";
+  }
+}

@@ -1,0 +1,497 @@
+import { readdir } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
+import {
+  canChange,
+  currentUserAndGroup,
+  type HostPort,
+  listNames,
+  pathExists,
+  readTextFileIfExists,
+  removeIfThere,
+} from "../../base/mod.ts";
+import type { NamedHbaRule } from "../cluster/mod.ts";
+import type { Binaries } from "./binaries.ts";
+import { type ControlData, readControl } from "./control_file.ts";
+import {
+  freeBytesAt,
+  locationsOf,
+  makePrivate,
+  removeWithTablespaces,
+  renameDurably,
+  writeDurably,
+} from "./disk.ts";
+import { InstanceError } from "./errors.ts";
+import {
+  type CommandOptions,
+  killProcessesIn,
+  pidsIn,
+  runCommand,
+  settleWithin,
+  type SubprocessResult,
+} from "./processes.ts";
+
+/** The kernel's bound on a socket's path is 108 with its closing zero. */
+const MAX_SOCKET_PATH_BYTES = 106;
+const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
+const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
+/** A hung disk does not answer. */
+const STATFS_TIMEOUT_MS = 2_000;
+/** Backups and pg_rewind skip names that begin so. */
+const PROBE_FILE = "pgsql_tmp_pgraft_probe";
+/** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
+const MARK_FILE = "pgraft_copy";
+/** In the data directory, so that one rename puts the data and its origin in place. */
+export const UPGRADE_MARK_FILE = "pgraft_upgrade.json";
+const INIT_FORK = "_init";
+/** The page header has a WAL position and a checksum, which differ between equal pages. */
+const PAGE_HEADER_BYTES = 24;
+/** PostgreSQL's SEQ_MAGIC, in the last eight bytes of a sequence's page. */
+const SEQUENCE_MAGIC = 0x1717;
+const MAX_PAGE_BYTES = 32 * 1024;
+
+/** Logs a message. */
+export type InstanceLog = (
+  level: "debug" | "info" | "warning" | "error",
+  message: string,
+  fields?: Readonly<Record<string, unknown>>,
+) => void;
+
+/** The settings of an instance. */
+export interface InstanceOptions {
+  readonly binaries: Binaries;
+  readonly dataDir: string;
+  /** pgraft's own directory for this instance; it is made if missing. */
+  readonly runDir: string;
+  /** Whether to add a socket in the system's directory, if this user may write there. */
+  readonly hasPublicSocket?: boolean;
+  readonly listen: HostPort;
+  /** The role that pgraft works as, over the local socket. */
+  readonly superuser: string;
+  /** The group of the members' replication roles. */
+  readonly replicationUser: string;
+  /** Shown by PostgreSQL in the process list. */
+  readonly clusterName: string;
+  /** The paths of PEM files; replication then goes over TLS only. `ca` has signed the other members' certificates. */
+  readonly tls?: TlsFiles | null;
+  /** The rotation size and file count of the server log. */
+  readonly serverLog?: { readonly maxBytes: number; readonly files: number };
+  /** The users' own parameters. */
+  readonly parameters: ReadonlyMap<string, string>;
+  /** The users' own lines for pg_hba.conf, in order. */
+  readonly hbaRules: readonly NamedHbaRule[];
+  readonly log: InstanceLog;
+}
+
+/** The paths or the texts of a certificate, its key and a CA. */
+export type TlsFiles = Readonly<Record<"cert" | "key" | "ca", string>>;
+
+/** The state of a data directory, read without starting PostgreSQL. */
+export type DataState =
+  | { readonly kind: "empty" }
+  | PresentData
+  | {
+    readonly kind: "unusable";
+    /** Why, and what to do about it. */
+    readonly reason: string;
+    /** Set if the data is of another major version. */
+    readonly isOtherVersion?: true;
+  };
+
+/** A data directory that PostgreSQL can start from. */
+export interface PresentData extends Omit<ControlData, "leastSettings"> {
+  readonly kind: "present";
+  /** The major version that wrote it. */
+  readonly major: number;
+  /** Present if pg_upgrade made this database. */
+  readonly origin?: UpgradeMark;
+}
+
+/** Which database pg_upgrade read, and when. */
+export interface UpgradeMark {
+  /** The old system identifier. */
+  readonly systemId: string;
+  /** The epoch in which the old server was the primary. */
+  readonly epoch: number;
+  /** When the old server was stopped, in milliseconds since 1970. */
+  readonly stoppedAtMs: number;
+  /** When pg_upgrade ended. */
+  readonly upgradedAtMs: number;
+}
+
+/** An instance's data directory, with the copies beside it and the run directory. */
+export class DataDir {
+  readonly options: InstanceOptions;
+  /** As /proc shows it. */
+  readonly path: string;
+  readonly runDir: string;
+  /** The directory of the server's own socket, which only its OS user can enter. */
+  readonly socketDir: string;
+  /** Every socket directory, ours first. */
+  readonly socketDirs: readonly string[];
+  /** Where new data is made before it is renamed into place. */
+  readonly staging: string;
+  /** The write of `syncsInTime`, while it has not returned. */
+  #probing: Promise<void> | null = null;
+
+  constructor(
+    options: InstanceOptions,
+    path: string,
+    runDir: string,
+    socketDir: string,
+  ) {
+    this.options = options;
+    this.path = path;
+    this.runDir = runDir;
+    this.socketDir = socketDir;
+    this.socketDirs = options.hasPublicSocket && canChange(PUBLIC_SOCKET_DIR)
+      ? [socketDir, PUBLIC_SOCKET_DIR]
+      : [socketDir];
+    this.staging = `${path}.pgraft-new`;
+  }
+
+  /** Makes the run directory and finds the real paths. */
+  static async open(options: InstanceOptions): Promise<DataDir> {
+    if (Deno.uid() === 0) {
+      throw new InstanceError(
+        "is_root",
+        "Root runs no PostgreSQL, and touches nothing of it: its user could have prepared what is there",
+      );
+    }
+    const path = await findDataDir(options.dataDir);
+    await makePrivate(options.runDir);
+    const runDir = await Deno.realPath(options.runDir);
+    const fits =
+      new TextEncoder().encode(join(runDir, LONGEST_SOCKET_NAME)).length <=
+        MAX_SOCKET_PATH_BYTES;
+    return new DataDir(
+      options,
+      path,
+      runDir,
+      fits ? runDir : await fallbackSocketDir(runDir),
+    );
+  }
+
+  /** The path of a file in the data directory. */
+  file(name: string): string {
+    return join(this.path, name);
+  }
+
+  /** Runs one of PostgreSQL's programs. */
+  run(
+    program: string,
+    args: readonly string[],
+    options: CommandOptions,
+  ): Promise<SubprocessResult> {
+    return runCommand(join(this.options.binaries.dir, program), args, options);
+  }
+
+  /** Reads pg_control; null if it is invalid. */
+  async control(path = this.path): Promise<ControlData | null> {
+    const control = await readControl(path);
+    return typeof control === "string" ? null : control;
+  }
+
+  inspect(): Promise<DataState> {
+    return inspectDataDir(this.path, this.options.binaries);
+  }
+
+  /** Writes which copy the data directory is (R3, R4). */
+  async writeMark(mark: string): Promise<void> {
+    await writeDurably(this.file(MARK_FILE), `${mark}\n`);
+  }
+
+  async readMark(): Promise<string | null> {
+    return (await readTextFileIfExists(this.file(MARK_FILE)))?.trim() ?? null;
+  }
+
+  /** The free bytes on the data directory's file system; null on a timeout. */
+  async diskFreeBytes(): Promise<number | null> {
+    return (await settleWithin(STATFS_TIMEOUT_MS, freeBytesAt(this.path)))
+      ?.value ?? null;
+  }
+
+  /** Whether a write of the agent's own to the data directory returns in time, with or without an error. */
+  async syncsInTime(timeoutMs: number): Promise<boolean> {
+    // Each write that hangs holds a thread, so there is only one.
+    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).catch(() => {})
+      .finally(() => this.#probing = null);
+    return await settleWithin(timeoutMs, this.#probing) !== null;
+  }
+
+  /** The unlogged tables and sequences of a stopped server that a start in recovery would reset, as `DATABASE_OID/FILENODE`. */
+  async listFilledUnlogged(): Promise<string[]> {
+    const tablespaces = await childrenOf(
+      await childrenOf([this.file("pg_tblspc")]),
+    );
+    const databases = await childrenOf([this.file("base"), ...tablespaces]);
+    const filled: string[] = [];
+    for (const file of await childrenOf(databases)) {
+      if (!file.endsWith(INIT_FORK)) continue;
+      const path = file.slice(0, -INIT_FORK.length);
+      if (await isFilled(path)) {
+        filled.push(path.split("/").slice(-2).join("/"));
+      }
+    }
+    return filled;
+  }
+
+  /** Throws if any process runs in the data directory. */
+  requireStopped(what: string): void {
+    const { length } = pidsIn(this.path);
+    if (length > 0) {
+      throw new InstanceError(
+        "not_stopped",
+        `PostgreSQL runs in "${this.path}" (${length} processes): stop it before the ${what}`,
+      );
+    }
+  }
+
+  /** Runs `fill` in the staging directory, then renames that to the data directory, which must be empty. */
+  async install<T>(fill: (staging: string) => Promise<T>): Promise<T> {
+    const state = await this.inspect();
+    if (state.kind !== "empty") {
+      throw new InstanceError(
+        "foreign_data",
+        state.kind === "unusable"
+          ? state.reason
+          : `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
+      );
+    }
+    await this.clearStaging();
+    try {
+      const result = await fill(this.staging);
+      await renameDurably(this.staging, this.path);
+      return result;
+    } finally {
+      await this.clearStaging();
+    }
+  }
+
+  /** Removes the staging directory and kills any server that an earlier agent left in it. */
+  async clearStaging(): Promise<void> {
+    await killProcessesIn(this.staging);
+    await this.removeCopy(this.staging);
+  }
+
+  /** Removes the data directory or a copy beside it. A copy leaves the tablespaces that the data directory uses. */
+  async removeCopy(copy: string): Promise<void> {
+    if (!await pathExists(copy)) return;
+    const kept = copy === this.path ? [] : await locationsOf(this.path);
+    await removeWithTablespaces(
+      copy,
+      kept,
+      (message) => this.options.log("warning", message),
+    );
+  }
+
+  /** Frees the data directory's name. An existing `.old` predates a clone that never streamed, so it is kept instead of that clone. */
+  async vacate(keepOld: boolean): Promise<void> {
+    const { path } = this;
+    if (!await pathExists(path)) return;
+    if (keepOld && !await pathExists(`${path}.old`)) {
+      return await renameDurably(path, `${path}.old`);
+    }
+    const dropped = `${path}.pgraft-dropped`;
+    await this.removeCopy(dropped);
+    await renameDurably(path, dropped);
+    await this.removeCopy(dropped);
+  }
+
+  /** Removes the old data that a clone set aside. */
+  async dropOld(): Promise<void> {
+    await this.removeCopy(`${this.path}.old`);
+  }
+
+  /** Deletes the data directory, and what clones and rewinds have left beside it. */
+  async removeData(): Promise<void> {
+    this.requireStopped("directory is deleted");
+    await this.clearStaging();
+    await this.dropOld();
+    await this.removeCopy(this.path);
+    await removeIfThere(rewindMarker(this.path));
+  }
+
+  /** Renames the data directory together with its rewind marker, and returns its new path. */
+  async moveAside(suffix: string): Promise<string> {
+    this.requireStopped("directory is moved");
+    const target = `${this.path}.${suffix}`;
+    if (!/^[\w.-]+$/.test(suffix) || await pathExists(target)) {
+      throw new InstanceError(
+        "bad_directory",
+        `"${target}" exists or is no name: choose another suffix`,
+      );
+    }
+    await renameDurably(this.path, target);
+    const marker = rewindMarker(this.path);
+    if (await pathExists(marker)) {
+      await renameDurably(marker, rewindMarker(target));
+    }
+    return target;
+  }
+}
+
+/** Resolves the data directory. Its parent must be writable, because new data is staged there and renamed. */
+async function findDataDir(path: string): Promise<string> {
+  const parent = dirname(path);
+  try {
+    await Deno.mkdir(parent, { recursive: true });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
+  }
+  const problem = dataDirParentProblem(path);
+  if (problem !== null) throw new InstanceError("bad_directory", problem);
+  return await pathExists(path)
+    ? await Deno.realPath(path)
+    : join(await Deno.realPath(parent), basename(path));
+}
+
+/** Why a directory of data could not be replaced where it is; null where it could. */
+export function dataDirParentProblem(dataDir: string): string | null {
+  const parent = dirname(dataDir);
+  if (canChange(parent)) return null;
+  const { user } = currentUserAndGroup();
+  return `"${dataDir}" is replaced as a whole when it is cloned, and ${user} can't make directories in "${parent}": ` +
+    `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
+}
+
+async function fallbackSocketDir(
+  runDir: string,
+): Promise<string> {
+  const bytes = new TextEncoder().encode(runDir);
+  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
+  const path = `/tmp/pgraft-${hash.slice(0, 8).toHex()}`;
+  try {
+    await Deno.mkdir(path, { mode: 0o700 });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+  }
+  // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
+  // replace.
+  const { isDirectory, uid, mode } = await Deno.lstat(path);
+  if (isDirectory && uid === Deno.uid() && ((mode ?? 0) & 0o077) === 0) {
+    return path;
+  }
+  throw new InstanceError(
+    "bad_directory",
+    `"${path}", needed since "${runDir}" is too long for a socket, was made by another user, or others can enter it: remove it, or choose a shorter directory`,
+  );
+}
+async function writeAndSync(path: string): Promise<void> {
+  using file = await Deno.open(path, {
+    write: true,
+    create: true,
+    mode: 0o600,
+  });
+  await file.write(Uint8Array.of(0));
+  await file.syncData();
+}
+
+async function childrenOf(directories: readonly string[]): Promise<string[]> {
+  const lists = directories.map(async (directory) => {
+    const names = await readdir(directory).catch((error) =>
+      error.code === "ENOTDIR" ? [] : Promise.reject(error)
+    );
+    return names.map((name) => join(directory, name));
+  });
+  return (await Promise.all(lists)).flat();
+}
+
+/** Recovery copies the init fork over a relation. A table's is empty, and an index has content only with its table. */
+async function isFilled(path: string): Promise<boolean> {
+  const { size } = await Deno.stat(path + INIT_FORK);
+  if (size === 0) return (await Deno.stat(path)).size > 0;
+  if (size > MAX_PAGE_BYTES) return false;
+  const empty = await Deno.readFile(path + INIT_FORK);
+  const magic = new DataView(empty.buffer).getUint32(size - 8, true);
+  if (magic !== SEQUENCE_MAGIC) return false;
+  const page = await Deno.readFile(path);
+  // A promotion may leave a page of zeros.
+  return page.some((byte) => byte !== 0) &&
+    page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
+}
+/** R25: makes the next start that of a standby. */
+export async function writeStandbySignal(dataDir: string): Promise<void> {
+  const path = join(dataDir, "standby.signal");
+  if (await pathExists(path)) return;
+  await writeDurably(path, "");
+}
+/** The marker file that exists next to the data directory during a rewind. It holds the former pg_control (R29). */
+export function rewindMarker(dataDir: string): string {
+  return `${dataDir}.rewinding`;
+}
+
+function unusable(reason: string): DataState {
+  return { kind: "unusable", reason };
+}
+
+/** Says which major version wrote a data directory. */
+export async function dataMajor(dataDir: string): Promise<number | null> {
+  try {
+    const text = await readTextFileIfExists(join(dataDir, "PG_VERSION"));
+    const major = parseInt(text ?? "", 10);
+    return Number.isInteger(major) ? major : null;
+  } catch (error) {
+    if (error instanceof Deno.errors.PermissionDenied) return null;
+    throw error;
+  }
+}
+
+/** Returns the state of a data directory without starting PostgreSQL. */
+export async function inspectDataDir(
+  dataDir: string,
+  binaries: Binaries,
+): Promise<DataState> {
+  try {
+    // A fresh file system has lost+found in its root.
+    if ((await listNames(dataDir)).every((name) => name === "lost+found")) {
+      return { kind: "empty" };
+    }
+    const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))
+      ?.trim();
+    if (version === undefined) {
+      return unusable(
+        `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
+      );
+    }
+    if (await pathExists(rewindMarker(dataDir))) {
+      return unusable(
+        `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`,
+      );
+    }
+    const major = parseInt(version, 10);
+    if (major !== binaries.major) {
+      return {
+        kind: "unusable",
+        isOtherVersion: true,
+        reason:
+          `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
+      };
+    }
+    const control = await readControl(dataDir);
+    if (typeof control === "string") {
+      return unusable(
+        `The pg_control of "${dataDir}" cannot be used, ${control}: clone the directory anew, or restore a backup`,
+      );
+    }
+    const origin = await readTextFileIfExists(join(dataDir, UPGRADE_MARK_FILE));
+    return {
+      kind: "present",
+      major,
+      ...control,
+      ...origin !== null && { origin: JSON.parse(origin) },
+    };
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) {
+      return unusable(
+        `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
+      );
+    }
+    if (
+      !(error instanceof Deno.errors.PermissionDenied ||
+        error instanceof Deno.errors.NotADirectory)
+    ) throw error;
+    return unusable(
+      `"${dataDir}" cannot be read: it must be a directory that this user may enter`,
+    );
+  }
+}

@@ -1,0 +1,395 @@
+import { join } from "node:path";
+import {
+  type HostPort,
+  type Lsn,
+  messageOf,
+  parseLsn,
+  readTextFileIfExists,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
+import { noRoomForClone, writeBackup } from "./backup_stream.ts";
+import type { ConfigFiles, ReplicationLogin } from "./config_files.ts";
+import { readControl } from "./control_file.ts";
+import { type DataDir, dataMajor, rewindMarker } from "./data_dir.ts";
+import { makePrivate, renameDurably, writeDurably } from "./disk.ts";
+import { InstanceError } from "./errors.ts";
+import type { Processes } from "./postmaster.ts";
+import { commandFailed, faultLines } from "./processes.ts";
+import { conninfo, mergeAutoConf } from "./settings.ts";
+import {
+  listWalFiles,
+  segmentOf,
+  segmentOfName,
+  walSegmentName,
+} from "./wal_reader.ts";
+
+/** A clone that runs for a week is considered stuck. */
+const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
+const KIB = 1024;
+
+/** The upstream settings, which a clone must not inherit. */
+const NOT_INHERITED: ReadonlyMap<string, string> = new Map([
+  ["primary_conninfo", ""],
+  ["primary_slot_name", ""],
+  ["restore_command", ""],
+]);
+/** Each try fetches twice as many segments as the last. */
+const MAX_DRY_RUNS = 16;
+const NOT_BELIEVED =
+  "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
+
+/** How to clone. */
+export interface CloneOptions extends ReplicationLogin {
+  /** Where to copy from. */
+  readonly source: HostPort;
+  /** The expected system identifier; null accepts any. */
+  readonly systemId: string | null;
+  /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
+  readonly slotName?: string;
+  /** Whether the former data is kept beside, as `.old`, until `dropOld()`; else it goes first. */
+  readonly keepOld: boolean;
+  /** Awaited before the former data is moved or removed. */
+  readonly beforeReplacing?: () => Promise<void>;
+  /** Tried first. Resolves with whether it has filled the directory with a base backup. */
+  readonly copyFromArchive?: (staging: string) => Promise<boolean>;
+  /** Gives up when aborted. */
+  readonly signal?: AbortSignal;
+  /** Called with the progress. */
+  readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
+  /** Requests a backup stream from the source's agent, in place of pg_basebackup. */
+  readonly openBackup?: (
+    signal: AbortSignal | undefined,
+  ) => AsyncIterable<Uint8Array>;
+}
+
+/** How to rewind. */
+interface RewindOptions extends ReplicationLogin {
+  /** The source server. It must have run a checkpoint since its promotion (T17). */
+  readonly source: HostPort;
+  /** When to give up. */
+  readonly timeoutMs: number;
+  /** Gives up when aborted. */
+  readonly signal?: AbortSignal;
+  /** Copies the archived segment that has an LSN into `pg_wal`. Returns false if there is none. */
+  readonly restoreWal?: (lsn: Lsn) => Promise<boolean>;
+}
+
+/** How a rewind ended. */
+type RewindResult =
+  | { readonly kind: "done" }
+  | { readonly kind: "failed"; readonly why: string };
+
+/** Brings a stopped server's data onto another server's history, by a clone or a rewind (R29). */
+export class Rejoin {
+  readonly #data: DataDir;
+  readonly #processes: Processes;
+  readonly #files: ConfigFiles;
+
+  constructor(data: DataDir, processes: Processes, files: ConfigFiles) {
+    this.#data = data;
+    this.#processes = processes;
+    this.#files = files;
+  }
+
+  /** Copies another server's data into the staging directory, and renames it when it is whole. */
+  async clone(options: CloneOptions): Promise<void> {
+    const data = this.#data;
+    const { staging } = data;
+    data.requireStopped("clone");
+    await data.clearStaging();
+    await this.#files.writePassFile(options, options.source);
+    if (!options.keepOld) {
+      await options.beforeReplacing?.();
+      await data.vacate(false);
+    }
+    try {
+      await makePrivate(staging);
+      await this.#copy(options);
+      await checkCopy(data, options);
+      // From here on a start of the copy by anybody is a closed standby without upstream (R25).
+      const auto = join(staging, "postgresql.auto.conf");
+      await writeDurably(
+        auto,
+        mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED),
+      );
+      await this.#files.writeClosedStandby(staging);
+      await syncPath(staging);
+      if (options.keepOld) {
+        await options.beforeReplacing?.();
+        await data.vacate(true);
+      }
+      await removeIfThere(rewindMarker(data.path));
+      await renameDurably(staging, data.path);
+    } finally {
+      await data.removeCopy(staging);
+    }
+  }
+
+  /** Tries the archive, then pg_basebackup, then the source's agent. */
+  async #copy(options: CloneOptions): Promise<void> {
+    const {
+      openBackup,
+      copyFromArchive,
+      source,
+      systemId,
+      signal,
+      onProgress,
+    } = options;
+    const { staging, options: { binaries } } = this.#data;
+    if (copyFromArchive) {
+      if (await copyFromArchive(staging)) return;
+      await this.#data.removeCopy(staging);
+      await makePrivate(staging);
+    }
+    if (binaries.hasBaseBackup) {
+      try {
+        return await this.#runBaseBackup(options);
+      } catch (error) {
+        // A tablespace directory may be in use, as by the former copy. A backup from the agent can relocate it.
+        const isTaken = error instanceof InstanceError &&
+          /directory ".*" exists but is not empty/.test(error.message);
+        if (!openBackup || !isTaken) throw error;
+      }
+      await removeIfThere(staging);
+      await makePrivate(staging);
+    }
+    if (!openBackup) {
+      throw new InstanceError(
+        "no_binaries",
+        `There is no pg_basebackup in "${binaries.dir}": install PostgreSQL's client package of version ${binaries.major}`,
+      );
+    }
+    const from = `${source.host}:${source.port}`;
+    try {
+      await writeBackup(this.#data, staging, openBackup(signal), {
+        systemId,
+        from,
+        onProgress,
+      });
+    } catch (error) {
+      if (signal?.aborted) {
+        throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
+      }
+      if (error instanceof InstanceError && error.code !== "command_failed") {
+        throw error;
+      }
+      throw new InstanceError(
+        "command_failed",
+        `Cloning from the agent of ${from} failed: ${
+          messageOf(error)
+        }. The former data was left as it was`,
+      );
+    }
+  }
+
+  /** Reads pg_basebackup's progress, and stops it when the copy cannot fit. */
+  async #runBaseBackup(
+    { source, slotName, signal, onProgress }: CloneOptions,
+  ): Promise<void> {
+    const data = this.#data;
+    const freeBytes = await data.diskFreeBytes();
+    const tooSmall = new AbortController();
+    // The name is in no sync rule (T10).
+    const target = conninfo(this.#files.conninfo(source, "pgraft_clone"));
+    try {
+      const result = await data.run("pg_basebackup", [
+        "-D",
+        data.staging,
+        "-X",
+        "stream",
+        ...slotName ? ["--slot", slotName] : [],
+        "--checkpoint=fast",
+        "--no-password",
+        "--progress",
+        "-d",
+        target,
+      ], {
+        timeoutMs: CLONE_TIMEOUT_MS,
+        signal: signal
+          ? AbortSignal.any([tooSmall.signal, signal])
+          : tooSmall.signal,
+        onError: (text) => {
+          const match = [...text.matchAll(/(\d+)\/(\d+) kB/g)].at(-1);
+          if (!match) return;
+          const totalBytes = Number(match[2]) * KIB;
+          onProgress?.(Number(match[1]) * KIB, totalBytes);
+          if (freeBytes !== null && totalBytes > freeBytes) {
+            tooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
+          }
+        },
+      });
+      if (result.code !== 0) {
+        throw commandFailed(
+          `Cloning from ${source.host}:${source.port}`,
+          result,
+          "The former data was left as it was",
+        );
+      }
+    } catch (error) {
+      tooSmall.signal.throwIfAborted();
+      throw error;
+    }
+  }
+
+  /**
+   * Runs pg_rewind so that this directory can follow the source.
+   *
+   * An interruption leaves the marker, which forces a clone. A failure before any change leaves none. "No rewind
+   * required" is a failure: the caller knows from the epochs that the data has diverged.
+   */
+  async rewind(options: RewindOptions): Promise<RewindResult> {
+    const why = await this.#tryRewind(options);
+    return why === null ? { kind: "done" } : { kind: "failed", why };
+  }
+
+  /** Returns why it failed, or null. */
+  async #tryRewind(options: RewindOptions): Promise<string | null> {
+    const data = this.#data;
+    const { path } = data;
+    data.requireStopped("rewind");
+    const state = await data.inspect();
+    if (state.kind !== "present") {
+      return state.kind === "empty" ? "there is no data" : state.reason;
+    }
+    const { controlState, segmentBytes } = state;
+    if (!data.options.binaries.hasRewind) return "there is no pg_rewind";
+    if (!state.hasChecksums && !state.walLogHints) {
+      return "the data has neither checksums nor wal_log_hints";
+    }
+    // T20: to end such a recovery, pg_rewind would run single-user mode, which ignores timelines.
+    if (controlState === "in archive recovery") {
+      return "the standby was not stopped cleanly";
+    }
+    await this.#processes.removeStaleFiles();
+    await this.#files.writePassFile(options, options.source);
+    // T18: pg_rewind refuses a directory with a signal file where it must recover it first.
+    await removeIfThere(data.file("standby.signal"));
+    await syncPath(path);
+    try {
+      // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would leave the marker.
+      if (!controlState.startsWith("shut down")) {
+        await data.run("postgres", ["--single", "-D", path, "template1"], {
+          timeoutMs: options.timeoutMs,
+        });
+      }
+      const trial = await this.#dryRun(options, segmentBytes);
+      if (trial.code !== 0) return faultLines(trial.said);
+      if (/no rewind required/.test(trial.said)) return NOT_BELIEVED;
+      const marker = rewindMarker(path);
+      await writeDurably(
+        marker,
+        await Deno.readFile(data.file("global/pg_control")),
+      );
+      const { code, said } = await this.#runRewind(options);
+      if (code !== 0) return faultLines(said);
+      const isNeeded = !/no rewind required/.test(said);
+      if (isNeeded && !await eraseDivergedWal(path, said, segmentBytes)) {
+        return "pg_rewind did not say where the WAL forks";
+      }
+      await this.#files.writeClosedStandby();
+      await removeIfThere(marker);
+      await syncPath(data.file(".."));
+      return isNeeded ? null : NOT_BELIEVED;
+    } finally {
+      await this.#files.writeClosedStandby();
+    }
+  }
+
+  async #runRewind(
+    { source, timeoutMs, signal }: RewindOptions,
+    ...extra: string[]
+  ): Promise<{ code: number; said: string }> {
+    const { path } = this.#data;
+    const server = conninfo({
+      ...this.#files.conninfo(source, "pgraft_rewind"),
+      dbname: "postgres",
+    });
+    try {
+      // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
+      const { code, stdout, stderr } = await this.#data.run("pg_rewind", [
+        "-D",
+        path,
+        `--source-server=${server}`,
+        ...extra,
+      ], { directory: path, timeoutMs, signal });
+      return { code, said: `${stdout}\n${stderr}` };
+    } catch (error) {
+      return { code: 1, said: messageOf(error) };
+    }
+  }
+
+  /** pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41). */
+  async #dryRun(
+    options: RewindOptions,
+    segmentBytes: number,
+  ): Promise<{ code: number; said: string }> {
+    let formerName = "";
+    for (let tries = 0;; tries++) {
+      const result = await this.#runRewind(options, "--dry-run");
+      const [, name] =
+        /could not open file ".*pg_wal\/([0-9A-F]{24})"/.exec(result.said) ??
+          [];
+      if (!name || name === formerName || tries === MAX_DRY_RUNS) return result;
+      formerName = name;
+      const missing = segmentOfName(name, segmentBytes);
+      for (let back = 0; back < 2 ** tries && back < missing; back++) {
+        if (!await options.restoreWal?.((missing - back) * segmentBytes)) break;
+      }
+    }
+  }
+}
+
+async function checkCopy(
+  { staging, options: { binaries } }: DataDir,
+  options: CloneOptions,
+): Promise<void> {
+  // A newer pg_basebackup copies an older server without complaint.
+  const major = await dataMajor(staging);
+  if (major !== binaries.major) {
+    throw new InstanceError(
+      "bad_version",
+      `The copy is of PostgreSQL ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+    );
+  }
+  const control = await readControl(staging);
+  if (typeof control === "string") {
+    throw new InstanceError(
+      "unreadable_data",
+      `The copied pg_control cannot be used, ${control}: clone again`,
+    );
+  }
+  if (options.systemId === null || options.systemId === control.systemId) {
+    return;
+  }
+  throw new InstanceError(
+    "foreign_data",
+    `The server at ${options.source.host}:${options.source.port} holds cluster ${control.systemId}, expected ${options.systemId}: correct the address`,
+  );
+}
+/**
+ * pg_rewind keeps the old timeline's segment at the fork, with the records that it has just undone. If the source has
+ * removed the new timeline's file of that segment, recovery would fall back on the old one, and replay them (T42).
+ * Returns false if the fork is not known.
+ */
+async function eraseDivergedWal(
+  dataDir: string,
+  said: string,
+  segmentBytes: number,
+): Promise<boolean> {
+  const [, at = "", timeline] =
+    /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
+  const forkLsn = parseLsn(at);
+  if (forkLsn === null) return false;
+  const segment = segmentOf(forkLsn, segmentBytes);
+  const first = walSegmentName(Number(timeline), segment, segmentBytes);
+  const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
+  for (const name of await listWalFiles(dataDir, ofTimeline)) {
+    if (name < first) continue;
+    const path = join(dataDir, "pg_wal", name);
+    await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
+    await Deno.truncate(path, segmentBytes);
+    await syncPath(path);
+  }
+  return true;
+}
