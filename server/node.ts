@@ -219,8 +219,8 @@ export class Node {
   }
 
   /** Transfers leadership, closes all streams and releases all resources. */
-  async stop({ withPostgres = false } = {}): Promise<void> {
-    if (withPostgres) this.#onStop = "stop";
+  async stop(onStop = this.#onStop): Promise<void> {
+    this.#onStop = onStop;
     this.local.stopping.abort();
     // Do not interrupt a bootstrap halfway. All later steps end when the Raft server stops.
     await this.#running.raft?.catch(() => {});

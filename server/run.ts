@@ -179,7 +179,14 @@ async function runOnce(
     : "Stopping";
   LOG.info(status);
   service?.show(status);
-  await node.stop({ withPostgres: end === "stop_postgres" });
+  // A local command stops PostgreSQL itself if it needs to, and must not cause a switchover.
+  await node.stop(
+    ({
+      suspend: "keep",
+      stop_postgres: "stop",
+      stop: config.postgresql.onStop,
+    } as const)[end],
+  );
   return end === "suspend" ? "suspended" : 0;
 }
 

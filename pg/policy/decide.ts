@@ -85,9 +85,11 @@ function decideWithPrimary(
   const finding: PolicyFinding = { member: null, code: reason, text: detail };
   const primary = currentPrimary(state)?.id ?? 0;
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
+  const hasItsData = input.observations.get(primary)?.report?.incarnation ===
+    currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" ||
     state.paused && reason === "postmaster_gone";
-  if (state.paused && !isRestart) {
+  if (state.paused && !(isRestart && hasItsData)) {
     return { command: null, findings: [finding, ...paused().findings] };
   }
   if (isLooping(state, input)) {

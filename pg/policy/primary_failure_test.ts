@@ -321,3 +321,20 @@ Deno.test("a primary that too few standbys reach is replaced, later if that repe
     kindAt(10_000, 20_000, twice),
   ], ["lost", "fine", "lost"]);
 });
+
+Deno.test("during a pause a stopped primary restarts only if it still has its data (R33)", () => {
+  for (const lost of ["postmaster_gone", "restart"] as const) {
+    const commandFor = (patch: Partial<AgentReport>): string | undefined =>
+      decide(
+        openState({ paused: true }),
+        policyInput({
+          1: alive(primaryReport({}, { lost, lostEpoch: 1, ...patch })),
+          ...standbys(REFUSED),
+        }, { phaseMs: 10_000 }),
+      ).command?.type;
+    assertEquals([commandFor({}), commandFor({ incarnation: null })], [
+      "attempt",
+      undefined,
+    ]);
+  }
+});

@@ -57,7 +57,8 @@ export function reportOf(
   return {
     id,
     pledge: saved.pledge,
-    incarnation: blank || (data.kind === "present" && !view.job)
+    incarnation: blank ||
+        (data.kind === "present" && !view.job && !isUpgradePending(state, view))
       ? saved.incarnation
       : null,
     state: step.kind === "keep" ? "failed" : stateOf(state, view, sealed),
@@ -323,4 +324,12 @@ export function redactParameterValues(
     // Longest first: one value may contain another.
     .toSorted((one, other) => other.length - one.length);
   return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
+}
+
+/** Data that pg_upgrade has made is no copy of the cluster's until the cluster has accepted it. */
+function isUpgradePending(
+  { systemId }: ClusterState,
+  { data }: LocalView,
+): boolean {
+  return data.kind === "present" && data.origin?.systemId === systemId;
 }

@@ -132,9 +132,9 @@ export async function upgradeMajor(
   await options.onProgress("Stopping PostgreSQL, and running pg_upgrade");
   const stoppedAtMs = Date.now();
   try {
-    // PostgreSQL first: with on_stop = stop, the agent of a running primary would switch over.
-    await upgrade.stop();
+    // The agent first: during a pause it would restart a primary that stops.
     await signalNode(dataDir, "suspend");
+    await upgrade.stop();
     const { pledge } = await loadDurableState(join(dataDir, "ha"));
     if (pledge > epoch) throw new Error("The primary has changed meanwhile");
     const kept = await upgrade.replace({ epoch, stoppedAtMs });
