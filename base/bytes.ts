@@ -76,7 +76,7 @@ export function writeVarint(writer: ByteWriter, value: number): void {
  * @param value A whole number from 0 to 2^53 - 1.
  * @returns 1 to 8 bytes.
  */
-export function varintSize(value: number): number {
+function varintSize(value: number): number {
   let size = 1;
   for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 128)) size += 1;
   return size;

@@ -16,10 +16,9 @@ import { findPostgres, type LocalPostgres } from "./ha/local_postgres.ts";
 import { haRoutes } from "./ha/routes.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { defineHaMetrics, roleRoutes } from "./ha/status.ts";
-import { eventRoutes } from "./health/event_routes.ts";
-import { RAFT_ROLE_WORDS, startEventPolling } from "./health/events.ts";
+import { eventRoutes, RAFT_ROLE_WORDS } from "./health/events.ts";
 import { Health } from "./health/health.ts";
-import { monitorCluster, overviewRoutes } from "./health/overview.ts";
+import { overviewRoutes } from "./health/overview.ts";
 import { healthRoutes, serviceStatus } from "./health/routes.ts";
 import { clusterRoutes } from "./health/status.ts";
 import { etcdRoutes } from "./kv/etcd.ts";
@@ -159,9 +158,9 @@ export class Node {
       ...backupRoutes(ha),
       ...routerRoutes(routing),
       ...healthRoutes(health),
-      ...clusterRoutes(ha),
+      ...clusterRoutes(ha, () => health.cluster()),
       ...overviewRoutes(health),
-      ...eventRoutes(health),
+      ...eventRoutes(node, health.recorder),
       ...kvRoutes(node),
       ...watchRoutes(node, hub),
       ...etcdRoutes(node),
@@ -238,13 +237,12 @@ export class Node {
     node.metrics.start();
     node.telemetry?.exportMetrics(() => {
       // An export cannot wait, so it measures for the next one.
-      void health.resources.refresh();
+      void health.meter.refresh();
       return node.metrics.registry.scrape();
     });
-    startEventPolling(node, health.recorder);
     running.loops = Promise.all([
       this.membership.runUpkeep(),
-      monitorCluster(health),
+      health.run(),
     ]);
     running.sql = this.sql.listen();
     running.raft = running.sql.then(() => this.membership.startRaft()).then(

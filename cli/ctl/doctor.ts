@@ -1,7 +1,7 @@
 import { messageOf, pause, systemClock } from "../../base/mod.ts";
+import type { FindingJson } from "../../server/ha/schemas.ts";
 import {
   BUG_REPORT_RESPONSE,
-  type DiagnosisJson,
   DOCTOR_RESPONSE,
   LOG_PAGE_RESPONSE,
   type LogPageJson,
@@ -34,6 +34,7 @@ import {
 import { ApiFailure, formatQuery } from "./client.ts";
 import { inspectMembers, PLAIN_COLUMNS } from "./inspect.ts";
 import { formatData } from "./output.ts";
+import { describeFinding } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
 
 const STYLES = {
@@ -57,16 +58,16 @@ const LEVEL_TYPE = choiceType("LEVEL", [
 ]);
 
 /** Members with the same finding share it. A command is not wrapped, so that it can be pasted. */
-function findingLines(findings: readonly DiagnosisJson[]): string[] {
+function groupedLines(findings: readonly FindingJson[]): string[] {
   const groups = Map.groupBy(findings, ({ text, command }) => text + command);
   return [...groups.values()].flatMap((same) => {
-    const members = same.flatMap(({ member }) => member ?? []).join(", ");
-    return same.slice(0, 1).flatMap(({ text, command }) => [
+    const title = same.map((one) => one.title).join("; ");
+    return same.slice(0, 1).flatMap((one) => [
       ...wrapText(
-        escapeLine(`  ${members && `${members}: `}${text}`),
+        escapeLine(`  ${describeFinding({ ...one, title })}`),
         PLAIN_COLUMNS,
       ),
-      `    $ ${escapeLine(command)}`,
+      `    $ ${escapeLine(one.command)}`,
     ]);
   });
 }
@@ -282,7 +283,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
       const lines = checks.flatMap(({ name, status, findings }) => [
         escapeLine(name).padEnd(NAME_COLUMNS) +
         session.paint(STYLES[status] ?? "red", escapeLine(status)),
-        ...findingLines(findings),
+        ...groupedLines(findings),
       ]);
       await session.print({ checks }, lines);
       const fails = checks.some(({ status }) =>

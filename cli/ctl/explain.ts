@@ -2,7 +2,7 @@ import { formatRoundedBytes } from "../../base/mod.ts";
 import {
   EXPLAIN_RESPONSE,
   type ExplainJson,
-  type FindingJson,
+  type ExplanationJson,
   HISTORY_RESPONSE,
   type HistoryRecordJson,
 } from "../../server/ha/schemas.ts";
@@ -60,7 +60,7 @@ function section(title: string, lines: readonly string[]): string[] {
 }
 
 /** Prefixes a finding with its member, unless the text already starts with the node. */
-function findingText(finding: FindingJson): string {
+function findingText(finding: ExplanationJson): string {
   const { text, member } = finding;
   return escapeLine(
     member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`,
@@ -87,7 +87,7 @@ async function fetchExplanation(
   if (node === null) {
     return { body: answer, text: formatExplanation(answer, session) };
   }
-  const isOwn = ({ member }: FindingJson): boolean => member === node;
+  const isOwn = ({ member }: ExplanationJson): boolean => member === node;
   const [members, findings] = [
     answer.members.filter(isOwn),
     answer.findings.filter(isOwn),

@@ -7,14 +7,8 @@ import {
   type Values,
   valueType,
 } from "../command.ts";
-import {
-  CommandFailure,
-  compact,
-  escapeLine,
-  EXIT,
-  usageFailure,
-} from "../io.ts";
-import { memberProblemLines } from "./postgres.ts";
+import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
+import { findingLines } from "./postgres.ts";
 import {
   ctlCommand,
   type CtlSession,
@@ -101,24 +95,10 @@ export async function chooseMember(
   ], "not_found");
 }
 
-function healthProblems(cluster: ClusterJson): string[] {
-  const { service, members, paused } = cluster;
-  const isSilentlyDown = ({ state, trouble }: MemberJson): boolean =>
-    state !== "running" && state !== "streaming" && !trouble;
-  return compact([
-    !cluster.has_quorum && "The contacted node has no majority",
-    service && !service.writable && service.text,
-    cluster.sync?.degraded && "Commits wait for no standby",
-    paused && "Failover is paused: pgraft ctl resume",
-    ...members.filter(isSilentlyDown).map(({ name, id, state }) =>
-      `${name} (${id}): ${state}`
-    ),
-    ...cluster.backup?.problems ?? [],
-    ...memberProblemLines(cluster),
-    ...members.flatMap(({ name, id, config }) =>
-      config?.fault ? [`${name} (${id}): ${config.fault}`] : []
-    ),
-  ]);
+function healthProblems({ findings }: ClusterJson): string[] {
+  return findings.filter(({ severity }) => severity === "problem").map((
+    { title, text },
+  ) => `${title}. ${text}`);
 }
 
 /** Prints what the cluster lacks until it is healthy. */
@@ -138,12 +118,7 @@ async function waitUntilHealthy(
           throw error;
         });
       if (typeof cluster === "string") return { text: cluster, result: null };
-      const isUnformed = cluster.members.some((one) =>
-        one.kind === "data" && one.role === "none"
-      );
-      const [text = isUnformed ? "PostgreSQL starts" : ""] = healthProblems(
-        cluster,
-      );
+      const [text = ""] = healthProblems(cluster);
       return { text, result: text === "" ? cluster : null };
     },
   });
@@ -156,7 +131,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl cluster health", "ctl nodes health"],
     summary: "Say whether all is well, or list what is not",
     about: [
-      "It exits with 0 only if clients can write, every member serves, failover is not paused, and backups work if they are set up.",
+      "It exits with 0 only if no finding is a problem: clients can write, every member serves, failover is not paused, backups work if they are set up, and nothing has run out. It prints warnings too.",
     ],
     examples: {
       "pgraft ctl health": "Check the cluster, in a script or by hand",
@@ -173,9 +148,12 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       const lines = [
         healthy ? "Healthy" : "Not healthy",
         ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
-        ...problems.map((one) => `  ${escapeLine(one)}`),
+        ...findingLines(cluster.findings).map((one) => `  ${escapeLine(one)}`),
       ];
-      await session.print({ healthy, problems }, lines);
+      await session.print(
+        { healthy, problems, findings: cluster.findings },
+        lines,
+      );
       if (!cluster.has_quorum) return EXIT.noLeader;
       return healthy ? EXIT.ok : EXIT.failure;
     },

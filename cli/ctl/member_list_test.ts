@@ -72,18 +72,3 @@ Deno.test("dsn names only a member that serves, and none without a majority", as
     assertEquals([code, out], expected);
   }
 });
-
-Deno.test("health fails for whatever needs an operator", async () => {
-  const cases = [
-    [{}, 0],
-    [{ paused: true }, 1],
-    [{ service: { writable: false } }, 1],
-    [{ sync: { degraded: true } }, 1],
-    [{ members: [...MEMBERS, { kind: "witness", state: "stopped" }] }, 1],
-    [{ has_quorum: false }, 3],
-  ] as const;
-  for (const [cluster, expected] of cases) {
-    const { code, out } = await ask("health --json", cluster);
-    assertEquals([code, JSON.parse(out).healthy], [expected, expected === 0]);
-  }
-});

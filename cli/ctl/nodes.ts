@@ -43,9 +43,9 @@ import {
   WIDE_OPTION,
 } from "./output.ts";
 import {
+  findingLines,
   formatMemberNotes,
   hasPostgres,
-  memberProblemLines,
   POSTGRES_COLUMNS,
   postgresCells,
   serviceLines,
@@ -232,7 +232,10 @@ async function fetchView(
   const lines = [
     ...tableLines(columns, rows(cluster), paint),
     "",
-    ...[...notes, ...memberProblemLines(cluster)].map(escapeLine),
+    ...[
+      ...notes,
+      ...findingLines(cluster.findings.filter(({ member }) => member)),
+    ].map(escapeLine),
     ...serviceLines(cluster, paint),
   ];
   return {

@@ -2,6 +2,7 @@ import { formatRoundedBytes } from "../../base/mod.ts";
 import type {
   ClusterJson,
   ExplainJson,
+  FindingJson,
   HistoryRecordJson,
   MemberJson,
 } from "../../server/ha/schemas.ts";
@@ -140,18 +141,17 @@ export function postgresLine(
   return { text: words.join(", "), style };
 }
 
-/** Lists the problems that members report. */
-export function memberProblemLines(cluster: ClusterJson): string[] {
-  return cluster.members.flatMap((member) => {
-    const trouble = member.trouble ?? "";
-    const change = member.role_change;
-    const failed = change?.trouble ?? "";
-    const name = `${member.name} (${member.id})`;
-    return compact([
-      trouble !== "" && `${name}: ${trouble}`,
-      failed !== "" && `${name}: on_role_change for ${change?.role} ${failed}`,
-    ]);
-  });
+export function describeFinding(
+  { severity, title, text }: FindingJson,
+): string {
+  return `${severity}: ${title}. ${text}`;
+}
+
+/** The problems and warnings, each with its command. Nothing is wrapped, so that commands can be pasted. */
+export function findingLines(findings: readonly FindingJson[]): string[] {
+  return findings.filter(({ severity }) => severity !== "notice").flatMap((
+    one,
+  ) => [describeFinding(one), `  $ ${one.command}`]);
 }
 
 /** The phases of a change of primary, in their order. */

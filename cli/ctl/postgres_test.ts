@@ -5,7 +5,6 @@ import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
   formatMemberState,
   formatPhases,
-  memberProblemLines,
   postgresCells,
   postgresLine,
 } from "./postgres.ts";
@@ -131,13 +130,6 @@ Deno.test("postgresLine() says nothing of a cluster without PostgreSQL", () => {
     postgresLine(sampleOf(CLUSTER_RESPONSE, { members: [WITNESS] })),
     null,
   );
-});
-
-Deno.test("memberProblemLines() names the members that have some", () => {
-  const members = [PRIMARY, { ...STANDBY, trouble: "The disk is full" }];
-  assertEquals(memberProblemLines(sampleOf(CLUSTER_RESPONSE, { members })), [
-    "node2 (2): The disk is full",
-  ]);
 });
 
 Deno.test("formatPhases() leaves out what is not known", () => {

@@ -18,9 +18,9 @@ import {
   WIDE_OPTION,
 } from "./output.ts";
 import {
+  findingLines,
   formatMemberNotes,
   hasPostgres,
-  memberProblemLines,
   POSTGRES_COLUMNS,
   postgresCells,
   postgresLine,
@@ -121,12 +121,7 @@ function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
   const notes = cluster.members.filter(formatMemberNotes).map((one) =>
     `${one.name} (${one.id}): ${formatMemberNotes(one)}`
   );
-  const lines = [
-    ...cluster.patience ? [cluster.patience] : [],
-    ...notes,
-    ...memberProblemLines(cluster),
-    ...cluster.backup?.problems ?? [],
-  ];
+  const lines = [...notes, ...findingLines(cluster.findings)];
   return lines.length === 0
     ? []
     : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];

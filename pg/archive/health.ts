@@ -16,11 +16,28 @@ const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [
   "min",
 ]] as const;
 
+export interface BackupProblem {
+  /** The code of its finding. */
+  readonly code: `backup_${string}`;
+  /** A clause that names it. */
+  readonly title: string;
+  /** The whole message, which is also shown without the title. */
+  readonly text: string;
+}
+
 /** How far backups protect the cluster. */
 export interface BackupHealth {
   /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
   readonly text: string;
-  readonly problems: readonly string[];
+  readonly problems: readonly BackupProblem[];
+}
+
+function problem(
+  code: BackupProblem["code"],
+  title: string,
+  text: string,
+): BackupProblem {
+  return { code, title, text };
 }
 
 function ago(elapsedMs: number): string {
@@ -61,41 +78,78 @@ function* archiveProblems(
   archive: WalArchive,
   policy: BackupPolicy,
   nowMs: number,
-): Generator<string> {
+): Generator<BackupProblem> {
   const { trouble, position, beganAtMs, tested } = archive;
   const isOverdue = (lastMs: number, intervalMs: number): boolean =>
     intervalMs > 0 && nowMs - lastMs > 2 * intervalMs + GRACE_MS;
   const lagMs = nowMs - (position.atMs || beganAtMs);
-  if (trouble !== null) yield `WAL is not archived. ${trouble}`;
-  else if (lagMs > MAX_LAG_MS) {
-    yield `The archive ends ${
-      ago(lagMs)
-    }: check the primary's log, its clock and the target's speed`;
+  if (trouble !== null) {
+    yield problem(
+      "backup_upload",
+      "WAL is not archived",
+      `WAL is not archived. ${trouble}`,
+    );
+  } else if (lagMs > MAX_LAG_MS) {
+    yield problem(
+      "backup_behind",
+      `the archive ends ${ago(lagMs)}`,
+      `The archive ends ${
+        ago(lagMs)
+      }: check the primary's log, its clock and the target's speed`,
+    );
   }
   const newest = currentBackups(archive).at(-1);
   const gap = archive.gaps.at(-1);
   if (!newest && gap) {
-    yield `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${
-      formatLsn(gap.toLsn)
-    }: ${gap.why}. Nothing after it can be restored until the next backup`;
+    yield problem(
+      "backup_gap",
+      "the archive has a gap",
+      `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${
+        formatLsn(gap.toLsn)
+      }: ${gap.why}. Nothing after it can be restored until the next backup`,
+    );
   } else if (!newest) {
-    yield "There is no base backup yet; pgraft ctl backup list shows whether one is under way";
+    yield problem(
+      "backup_missing",
+      "there is no base backup yet",
+      "There is no base backup yet; pgraft ctl backup list shows whether one is under way",
+    );
   } else if (newest.hasOldKey) {
-    yield "There is no base backup with the new key yet; pgraft ctl backup list shows whether one is under way";
+    yield problem(
+      "backup_missing",
+      "there is no base backup with the new key yet",
+      "There is no base backup with the new key yet; pgraft ctl backup list shows whether one is under way",
+    );
   } else if (isOverdue(newest.endedAtMs, policy.intervalMs)) {
-    yield `The last backup ended ${
-      ago(nowMs - newest.endedAtMs)
-    }; see pgraft ctl backup list`;
+    yield problem(
+      "backup_overdue",
+      "a backup is overdue",
+      `The last backup ended ${
+        ago(nowMs - newest.endedAtMs)
+      }; see pgraft ctl backup list`,
+    );
   }
   const failedBackups = failedBackupJobs(archive, "backup");
   if (failedBackups.length >= REPEATED_FAILURES) {
-    yield `Backups keep failing: ${failedBackups.at(-1)?.text}`;
+    yield problem(
+      "backup_failed",
+      "backups keep failing",
+      `Backups keep failing: ${failedBackups.at(-1)?.text}`,
+    );
   }
   const failed = failedBackupJobs(archive, "test").at(-1);
   if (failed) {
-    yield `The last test restore failed: ${failed.text}. Repeat it with pgraft ctl backup verify`;
+    yield problem(
+      "backup_test_failed",
+      "the last test restore failed",
+      `The last test restore failed: ${failed.text}. Repeat it with pgraft ctl backup verify`,
+    );
   } else if (isOverdue(tested?.atMs ?? beganAtMs, policy.testIntervalMs)) {
-    yield "A test restore is overdue; run pgraft ctl backup verify";
+    yield problem(
+      "backup_test_overdue",
+      "a test restore is overdue",
+      "A test restore is overdue; run pgraft ctl backup verify",
+    );
   }
 }
 
@@ -108,18 +162,28 @@ export function backupHealthOf(
   const policy = commonBackupPolicy(state, members);
   if (policy === null) return null;
   const { archive } = state;
-  const problems = targetProblems(state, members);
+  const problems = targetProblems(state, members).map((text) =>
+    problem("backup_target", "a node can't use the backup target", text)
+  );
   if (!archive) {
     return {
       text: "Nothing is archived",
-      problems: problems.length > 0
-        ? problems
-        : ["The primary has not begun to archive"],
+      problems: problems.length > 0 ? problems : [
+        problem(
+          "backup_missing",
+          "nothing is archived",
+          "The primary has not begun to archive",
+        ),
+      ],
     };
   }
   if (isEncrypting(state, members) && !areKeysKept(state)) {
     problems.push(
-      `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory to a safe place, and run pgraft ctl backup key confirm with the copy`,
+      problem(
+        "backup_key",
+        "the backup key is not confirmed",
+        `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory to a safe place, and run pgraft ctl backup key confirm with the copy`,
+      ),
     );
   }
   const tested = archive.tested

@@ -20,6 +20,10 @@ function healthOf(
   );
 }
 
+function textsOf(health: BackupHealth | null): string {
+  return String(health?.problems.map(({ text }) => text));
+}
+
 Deno.test("backupHealthOf() says how far a restore reaches", () => {
   assertEquals(healthOf(sampleArchive()), {
     text: "Restorable to 1 s ago, tested 24 h ago",
@@ -47,7 +51,7 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
     [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
   ];
   for (const [archive, want] of cases) {
-    assertMatch(String(healthOf(sampleArchive(archive))?.problems), want);
+    assertMatch(textsOf(healthOf(sampleArchive(archive))), want);
   }
 });
 
@@ -60,6 +64,12 @@ Deno.test("backupHealthOf() says why no archive begins", () => {
     [{ 2: own, 3: usableTarget("has left") }, /has not begun/],
   ];
   for (const [others, want] of cases) {
-    assertMatch(String(healthOf(null, { 1: own, ...others })?.problems), want);
+    assertMatch(textsOf(healthOf(null, { 1: own, ...others })), want);
   }
+});
+
+Deno.test("a problem has a code and a title that do not depend on the target's words", () => {
+  const [{ code, title } = {}] =
+    healthOf(sampleArchive({ trouble: "Node 2: away" }))?.problems ?? [];
+  assertEquals([code, title], ["backup_upload", "WAL is not archived"]);
 });

@@ -40,7 +40,11 @@ function after(state: ArchiveState, command: ArchiveCommand): ArchiveState {
 }
 
 function problemsOf(state: ArchiveState): string {
-  return String(backupHealthOf(state, [1, 2], backupDay(1))?.problems);
+  return String(
+    backupHealthOf(state, [1, 2], backupDay(1))?.problems.map(({ text }) =>
+      text
+    ),
+  );
 }
 
 Deno.test("withKeys() drops no key, and never goes back to an old one", () => {

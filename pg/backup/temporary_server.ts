@@ -80,7 +80,7 @@ export interface TemporaryServer extends AsyncDisposable {
 }
 
 /** Returns a file of the archive; null if there is none. */
-export type ProvideWalFile = (name: string) => Promise<Uint8Array | null>;
+type ProvideWalFile = (name: string) => Promise<Uint8Array | null>;
 
 async function answerRequests(
   child: Deno.ChildProcess,

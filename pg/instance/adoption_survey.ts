@@ -34,7 +34,7 @@ const REPLACED: readonly string[] = [
   "hot_standby_feedback",
 ];
 /** The result of an adoption check: obstacles and planned changes, one sentence each. */
-export type AdoptionSurvey =
+type AdoptionSurvey =
   | { readonly kind: "empty" }
   | {
     readonly kind: "present";

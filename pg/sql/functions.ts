@@ -328,7 +328,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_is_cluster_healthy",
       returns: "boolean",
-      doc: "Whether that status is `ok`.",
+      doc:
+        "Whether no finding is a problem, as in `pgraft ctl health`: the status is `ok` or `warning`.",
     },
     {
       name: "pgraft_get_performance_metrics",

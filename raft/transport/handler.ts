@@ -46,7 +46,7 @@ export interface CallingNode {
 }
 
 /** Handles a named call. Errors must be encoded in the response, not thrown. */
-export type CallHandler = (
+type CallHandler = (
   name: string,
   body: Uint8Array,
   caller: CallingNode,

@@ -4,6 +4,7 @@ import {
   activeBackupJob,
   areKeysKept,
   type BackupChange,
+  type BackupHealth,
   backupHealthOf,
   type BackupJob,
   type BackupTask,
@@ -253,14 +254,20 @@ export function backupRoutes(ha: Ha): Route[] {
 }
 
 /** How far backups protect the cluster; null if no member has a target. */
-export function backupHealthToJson(
+export function currentBackupHealth(
   { machine }: LocalNode,
-): BackupsJson["health"] {
+): BackupHealth | null {
   return backupHealthOf(
     machine.get(ARCHIVE),
     archivingMembers(machine.get(CLUSTER)),
     Date.now(),
   );
+}
+
+export function backupHealthToJson(node: LocalNode): BackupsJson["health"] {
+  const health = currentBackupHealth(node);
+  return health &&
+    { ...health, problems: health.problems.map(({ text }) => text) };
 }
 
 /** The key in use, without its secret; null before the first archive. */

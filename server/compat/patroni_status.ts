@@ -18,8 +18,8 @@ import {
   syncRoleOf,
   unixSeconds,
 } from "../ha/status.ts";
+import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
-import type { ServerFacts } from "../health/server_facts.ts";
 import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
 import type { Route } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
@@ -62,7 +62,7 @@ const STATES: Readonly<Record<InstanceState, string>> = {
 };
 
 /** Patroni's routes that show a node and its cluster. */
-export function patroniStatusRoutes({ ha, resources }: Health): Route[] {
+export function patroniStatusRoutes({ ha, meter }: Health): Route[] {
   const show = <S extends v.GenericSchema & { readonly description: string }>(
     path: string,
     summary: string,
@@ -81,7 +81,7 @@ export function patroniStatusRoutes({ ha, resources }: Health): Route[] {
       "/patroni",
       "this node",
       PATRONI_NODE_RESPONSE,
-      async () => patroniNodeOf(ha, await resources.serverFacts()),
+      async () => patroniNodeOf(ha, await meter.serverFacts()),
     ),
     show("/cluster", "the members", PATRONI_CLUSTER_RESPONSE, clusterOf),
     show("/history", "the timelines", PATRONI_HISTORY_RESPONSE, historyOf),
@@ -185,10 +185,12 @@ function serverFieldsOf(
   PatroniNodeJson,
   "postmaster_start_time" | "server_version" | "replication"
 > {
-  const replication = senders.map(({ replayLagMs: _, ...row }) => {
-    const id = copyOfName(row.application_name)?.copy.id;
-    return id ? { ...row, application_name: node.nameOf(id) } : row;
-  });
+  const replication = senders.map(
+    ({ replayLagMs: _, flushLagMs: __, ...row }) => {
+      const id = copyOfName(row.application_name)?.copy.id;
+      return id ? { ...row, application_name: node.nameOf(id) } : row;
+    },
+  );
   return {
     postmaster_start_time: formatPatroniTime(startedAtMs, " "),
     server_version: version,

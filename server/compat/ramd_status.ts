@@ -8,9 +8,9 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status.ts";
+import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
 import { unhealthyReason } from "../health/routes.ts";
-import type { ServerFacts } from "../health/server_facts.ts";
 import { clusterToJson } from "../health/status.ts";
 import {
   defineRoute,
@@ -494,7 +494,7 @@ function countChanges(
 }
 
 /** Creates the function that renders ramd's metrics. A node has none until it has joined. */
-export function createRamdMetrics(
+function createRamdMetrics(
   ha: Ha,
 ): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
   const changes: Changes = { epoch: 0, all: 0, planned: 0 };
@@ -555,14 +555,14 @@ export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
 
 /** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
 export function createMetricAliases(
-  { ha, resources }: Health,
+  { ha, meter }: Health,
 ): () => Promise<(registry: MetricRegistry) => string> {
   const aliases = ha.node.config.api.metricsAliases;
   const has = (name: typeof aliases): boolean =>
     aliases === name || aliases === "all";
   const [patroni, ramd] = [createPatroniMetrics(ha), createRamdMetrics(ha)];
   return async () => {
-    const facts = aliases === "none" ? null : await resources.serverFacts();
+    const facts = aliases === "none" ? null : await meter.serverFacts();
     return (registry) =>
       (has("patroni") ? patroni(facts) : "") +
       (has("ramd") ? ramd(facts, registry.samples()) : "");

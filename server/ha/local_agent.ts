@@ -35,7 +35,7 @@ const CONFIRM_TIMEOUT_MS = 1000;
 const LOG = logger("postgresql");
 
 /** What the other features do for the agent. */
-export type AgentServices =
+type AgentServices =
   & Pick<
     AgentPorts,
     | "copyFromArchive"

@@ -166,9 +166,9 @@ function copyToJson(
   return { done_bytes: doneBytes, total_bytes: totalBytes };
 }
 
-function orderToJson(
+export function orderToJson(
   { number, kind, atMs, outcome }: MemberTask,
-): MemberPostgresJson["order"] {
+): NonNullable<MemberPostgresJson["order"]> {
   return {
     number,
     kind,

@@ -180,6 +180,32 @@ export const BACKUP_HEALTH_SCHEMA = described(
   "How far backups protect the cluster; null if no member has a backup target",
 );
 
+/** The worst first. */
+export const SEVERITIES = ["problem", "warning", "notice"] as const;
+
+export const FINDING_SCHEMA = v.object({
+  code: v.string(),
+  severity: described(
+    v.picklist(SEVERITIES),
+    "The cluster is healthy exactly if there is no problem. A notice asks for nothing",
+  ),
+  check: described(v.string(), "The doctor's check that lists it"),
+  member_id: described(v.nullable(UINT), "Null for the whole cluster"),
+  member: v.nullable(v.string()),
+  since_ms: described(
+    v.number(),
+    "When it began; if that is unknown, when this node first saw it",
+  ),
+  title: described(v.string(), 'It can follow the words "Writable, but"'),
+  text: described(v.string(), "The cause, and what comes of it"),
+  command: described(
+    v.string(),
+    "What mends it, or finds its cause. Words in capitals are to be filled in",
+  ),
+});
+/** Something that is wrong, or worth knowing. The rules are in server/health/rules.ts. */
+export type FindingJson = JsonOf<typeof FINDING_SCHEMA>;
+
 export const CLUSTER_RESPONSE = responseSchema(
   "The cluster as this node sees it",
   {
@@ -216,6 +242,10 @@ export const CLUSTER_RESPONSE = responseSchema(
     ),
     backup: v.optional(BACKUP_HEALTH_SCHEMA),
     members: v.array(MEMBER),
+    findings: described(
+      v.array(FINDING_SCHEMA),
+      "What is wrong or worth knowing, the worst first",
+    ),
   },
 );
 /** The cluster as one node sees it. */
@@ -310,7 +340,7 @@ const FINDING = v.object({
   text: v.string(),
 });
 /** A finding of the failover policy. */
-export type FindingJson = JsonOf<typeof FINDING>;
+export type ExplanationJson = JsonOf<typeof FINDING>;
 
 export const EXPLAIN_RESPONSE = responseSchema(
   "An explanation of the cluster state",

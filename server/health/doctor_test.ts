@@ -1,59 +1,18 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
-  CLUSTER_RESPONSE,
-  type ClusterJson,
-  type MemberJson,
-} from "../ha/schemas.ts";
-import { diagnoseCluster } from "./doctor.ts";
-import type {
-  ClusterFacts,
-  DatabaseFacts,
-  LinkFacts,
-  LocalSlot,
-  LogicalSlotFacts,
-  MemberFacts,
-} from "./facts.ts";
+  FACTS_MS,
+  type FactsChange,
+  factsWith,
+  SAMPLE_SLOT,
+} from "../../tests/kits/server/facts_kit.ts";
+import { AGENT_IS_SILENT } from "../ha/responses.ts";
+import type { LinkFacts, SlotFacts } from "./facts.ts";
+import { Findings } from "./findings.ts";
+import type { Facts } from "./rules.ts";
+import type { DoctorJson } from "./schemas.ts";
 
 const GB = 1024 ** 3;
 const DAY_MS = 86_400_000;
-const SLOT: LocalSlot = {
-  name: "s",
-  type: "physical",
-  database: null,
-  managed: false,
-  active: true,
-  wal_status: "reserved",
-  restart_lsn: "0/1",
-  retained_bytes: 0,
-  safe_bytes: GB,
-};
-const DATABASE: DatabaseFacts = {
-  connections: 5,
-  connectionLimit: 95,
-  maxConnections: 100,
-  slots: [SLOT],
-  logicalSlots: [],
-  maxSlots: 10,
-  isSlotWalUnlimited: false,
-  maxWalBytes: GB,
-  oldestXidAge: 9,
-  isArchiveFailing: false,
-  weakCommits: [],
-};
-const HEALTHY: MemberFacts = {
-  version: "0.10.0",
-  system: "",
-  nowMs: 0,
-  settings: {},
-  disks: [],
-  maxOpenFiles: 65536,
-  certificates: [],
-  withoutTls: [],
-  links: [],
-  database: DATABASE,
-  databaseError: null,
-};
 const SYNC = {
   mode: "quorum",
   standbys: [],
@@ -61,82 +20,48 @@ const SYNC = {
   degraded: false,
 } as const;
 
-/** How a cluster differs from a healthy one. `member`, `facts` and `database` are those of n1, the primary. */
-interface Change {
-  readonly cluster?: Partial<ClusterJson>;
-  readonly ids?: readonly number[];
-  readonly postgres?: string;
-  readonly hba?: readonly string[];
-  readonly member?: Partial<MemberJson>;
-  readonly facts?: Partial<MemberFacts>;
-  readonly database?: Partial<DatabaseFacts>;
+function diagnose(facts: Facts): DoctorJson {
+  return new Findings().byCheck({ ...facts, isDoctor: true });
 }
 
-function factsWith(change: Change): ClusterFacts {
-  const {
-    ids = [1, 2, 3],
-    postgres = "17.10",
-    hba = ["host all all all scram-sha-256"],
-  } = change;
-  const own = {
-    database: { ...DATABASE, ...change.database },
-    ...change.facts,
-  };
-  return {
-    cluster: sampleOf(CLUSTER_RESPONSE, {
-      has_quorum: true,
-      primary: { id: 1 },
-      members: ids.map((id) => ({
-        id,
-        name: `n${id}`,
-        postgresql_version: postgres,
-        ...id === 1 && change.member,
-      })),
-      ...change.cluster,
-    }),
-    hba: hba.map((rule, at) => ({ name: `r${at}`, rule })),
-    members: ids.map((id) => ({
-      id,
-      name: `n${id}`,
-      ...HEALTHY,
-      ...id === 1 && own,
-    })),
-    missing: [],
-  };
-}
-
-function disk(free: number, size: number): Change {
+function disk(free: number, size: number): FactsChange {
   const usage = { freeBytes: free * GB, sizeBytes: size * GB };
   return {
-    facts: { disks: ["/d", "/d/pg_wal"].map((path) => ({ path, usage })) },
+    measured: {
+      disks: ["/d", "/d/pg_wal"].map((path) => ({
+        directory: "",
+        path,
+        usage,
+      })),
+    },
   };
 }
 
-function link(change: Partial<LinkFacts>): Change {
+function link(change: Partial<LinkFacts>): FactsChange {
   return {
-    facts: {
+    measured: {
       links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }],
     },
   };
 }
 
-function expiry(days: number): Change {
+function expiry(days: number): FactsChange {
   return {
-    facts: { certificates: [{ path: "/a b", expiresAtMs: days * DAY_MS }] },
+    measured: {
+      certificates: [{ path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }],
+    },
   };
 }
 
-function logical(change: Partial<LogicalSlotFacts>): Change {
-  const usual = { isFailover: true, isCopy: false, isUsable: true };
-  const logicalSlots = [{ name: "s", database: "a", ...usual, ...change }];
-  return { database: { logicalSlots } };
+function logical(change: Partial<SlotFacts>): FactsChange {
+  return slot({ type: "logical", database: "a", isFailover: true, ...change });
 }
 
-function slot(change: Partial<LocalSlot>): Change {
-  return { database: { slots: [{ ...SLOT, ...change }] } };
+function slot(change: Partial<SlotFacts>): FactsChange {
+  return { server: { slots: [{ ...SAMPLE_SLOT, ...change }] } };
 }
 
-function config(pending: string[], fault: string | null): Change {
+function config(pending: string[], fault: string | null): FactsChange {
   return {
     member: {
       config: {
@@ -149,17 +74,20 @@ function config(pending: string[], fault: string | null): Change {
   };
 }
 
-const CASES: readonly (readonly [Change, RegExp | null])[] = [
+const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{}, null],
-  [{ cluster: { has_quorum: false } }, /^members problem .*no majority/],
+  [
+    { cluster: { has_quorum: false, service: null } },
+    /^members problem .*no majority/,
+  ],
   [
     { cluster: { sync: { ...SYNC, degraded: true } } },
     /^members problem .*no standby/,
   ],
   [{ ids: [1, 2] }, /^members warning .*join-token/],
   [
-    { facts: { database: null, databaseError: "hung" } },
-    /^members problem n1 hung/,
+    { measured: { server: null, failure: "hung" } },
+    /^members problem n1 .*hung/,
   ],
   [
     link({ error: "timeout" }),
@@ -169,19 +97,19 @@ const CASES: readonly (readonly [Change, RegExp | null])[] = [
     link({ port: "PostgreSQL", error: "refused" }),
     /^reachability problem .*\[postgresql\]/,
   ],
-  [{ facts: { version: "0.9.0" } }, /^versions warning n1 .*0.10.0/],
+  [{ measured: { version: "0.9.0" } }, /^versions warning n1 .*0.10.0/],
   [
     { member: { postgresql_version: "17.4" } },
-    /^versions problem n1 .*17.5.*restart 1/,
+    /^versions problem n2 .*17.5.*restart 2/,
   ],
-  [{ member: { postgresql_version: "17.9" } }, /^versions warning n1 .*17.10/],
+  [{ member: { postgresql_version: "17.9" } }, /^versions warning n2 .*17.10/],
   [{ postgres: "14.20" }, /^versions warning .*no more security fixes/],
   [disk(15, 100), null],
   [disk(14, 100), /^disks warning/],
   [disk(4, 100), /^disks problem/],
   [disk(0.5, 1), /^disks warning .*max_wal_size/],
   [
-    { facts: { disks: [{ path: "/d", usage: null }] } },
+    { measured: { disks: [{ directory: "", path: "/d", usage: null }] } },
     /^disks warning .*df -h/,
   ],
   [link({ clock: { aheadMs: 1400, roundTripMs: 900 } }), null],
@@ -193,10 +121,10 @@ const CASES: readonly (readonly [Change, RegExp | null])[] = [
     link({ clock: { aheadMs: -5000, roundTripMs: 2 } }),
     /^clocks warning .*ahead of.*set-ntp/,
   ],
-  [{ facts: { maxOpenFiles: 1024 } }, /^limits warning .*LimitNOFILE/],
-  [{ database: { connections: 76 } }, /^limits warning .*max_connections=200/],
-  [{ database: { connections: 95 } }, /^limits problem/],
-  [{ database: { maxSlots: 1 } }, /^limits warning .*max_replication_slots=2/],
+  [{ measured: { maxOpenFiles: 1024 } }, /^limits warning .*LimitNOFILE/],
+  [{ server: { connections: 76 } }, /^limits warning .*max_connections=200/],
+  [{ server: { connections: 95 } }, /^limits problem/],
+  [{ server: { maxSlots: 1 } }, /^limits warning .*max_replication_slots=2/],
   [{ hba: [] }, /^hba warning .*hba add/],
   [{ hba: ["host all all 10.0.0.0/8 trust"] }, /^hba problem .*hba.r0=/],
   [{ hba: ["host all all 127.0.0.1/0 trust"] }, /^hba problem/],
@@ -211,50 +139,45 @@ const CASES: readonly (readonly [Change, RegExp | null])[] = [
   [expiry(15), null],
   [expiry(13), /^certificates warning .*'\/a b'$/],
   [expiry(-1), /^certificates problem/],
-  [{ facts: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
+  [{ measured: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
   [slot({ managed: true, active: false }), null],
   [slot({ active: false }), /^slots warning .*pg_drop_replication_slot\('s'\)/],
   [logical({ isFailover: false }), /^slots warning n1 .*"s" \(FAILOVER true\)/],
   [logical({ isUsable: false }), null],
-  [{
-    database: {
-      ...slot({ active: false }).database,
-      ...logical({ isCopy: true, isUsable: false }).database,
-    },
-  }, null],
+  [logical({ active: false, isCopy: true, isUsable: false }), null],
   [slot({ wal_status: "lost" }), /^slots problem/],
   [slot({ retained_bytes: 2 * GB }), /^slots warning .*more than half/],
   [
-    { database: { isSlotWalUnlimited: true } },
+    { server: { isSlotWalUnlimited: true } },
     /^slots warning .*without a limit/,
   ],
-  [{ cluster: { paused: true } }, /^settings warning .*ctl resume/],
+  [{ cluster: { paused: true } }, /^settings problem .*ctl resume/],
   [
     { cluster: { sync: { ...SYNC, mode: "off" } } },
     /^settings warning .*mode quorum/,
   ],
-  [{ member: { maintenance: true } }, /^settings warning .*maintenance 1 off/],
-  [config(["shared_buffers"], null), /^settings warning .*--pending/],
+  [{ member: { maintenance: true } }, /^settings ok .*maintenance 2 off/],
+  [config(["shared_buffers"], null), /^settings ok .*--pending/],
   [config([], "too large"), /^settings problem .*rollback/],
   [
-    { facts: { settings: { "api.trust_loopback": "true" } } },
+    { measured: { settings: { "api.trust_loopback": "true" } } },
     /^settings warning/,
   ],
-  [{ database: { oldestXidAge: 1.1e9 } }, /^database problem .*vacuumdb/],
-  [{ database: { isArchiveFailing: true } }, /^database problem .*Archiving/],
+  [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*vacuumdb/],
+  [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
   [
-    { database: { weakCommits: [{ role: null, database: "a" }] } },
+    { measured: { weakCommits: [{ role: null, database: "a" }] } },
     /role all in database "a" reset/,
   ],
 ];
 
-Deno.test("diagnoseCluster() gives one finding for each fault, and none without", () => {
+Deno.test("the doctor gives one finding for each fault, and none without", () => {
   for (const [change, expected] of CASES) {
-    const found = diagnoseCluster(factsWith(change)).checks.flatMap((
+    const found = diagnose(factsWith(change)).checks.flatMap((
       { name, status, findings },
     ) =>
-      findings.map(({ member, text, command }) =>
-        `${name} ${status} ${member} ${text} ${command}`
+      findings.map(({ member, title, text, command }) =>
+        `${name} ${status} ${member} ${title} ${text} ${command}`
       )
     );
     assertEquals(
@@ -266,26 +189,34 @@ Deno.test("diagnoseCluster() gives one finding for each fault, and none without"
   }
 });
 
-Deno.test("diagnoseCluster() names each standby that lacks a failover slot", () => {
-  const { checks } = diagnoseCluster(factsWith(logical({})));
+Deno.test("the doctor names each standby that lacks a failover slot", () => {
+  const { checks } = diagnose(factsWith(logical({})));
   const findings = checks.flatMap((one) => one.findings);
   assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
   assertMatch(findings[0]?.text ?? "", /slot s has no usable copy/);
 });
 
-Deno.test("diagnoseCluster() names a dead member once, and calls nothing ok that it could not check", () => {
-  const facts = factsWith(link({ to: 3, error: "refused" }));
-  const { checks } = diagnoseCluster({
-    ...facts,
-    members: facts.members.slice(0, 2),
-    missing: [{ member: "n3", why: "dead" }],
+Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {
+  const facts = factsWith({
+    ...link({ error: "refused" }),
+    cluster: {
+      service: {
+        code: "unprotected",
+        writable: true,
+        spare_nodes: 0,
+        text: "",
+        next: null,
+      },
+    },
+    member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: GB },
   });
+  const { checks } = diagnose(facts);
   assertEquals(
     checks.flatMap(({ findings }) => findings).map(({ member }) => member),
-    ["n3"],
+    ["n2"],
   );
   assertEquals(
     checks.filter(({ status }) => status === "ok").map(({ name }) => name),
-    ["hba"],
+    ["hba", "changes", "backups"],
   );
 });

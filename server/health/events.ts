@@ -1,226 +1,44 @@
-import { every, systemClock } from "../../base/mod.ts";
+import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import {
   type ClusterPhase,
   type ClusterState,
   currentPrimary,
   type DataMember,
-  type HistoryRecord,
-  type MemberTask,
   newestGrant,
 } from "../../pg/cluster/mod.ts";
-import type { Leadership } from "../../raft/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
+import type { Leadership, MemberStatus } from "../../raft/mod.ts";
+import type { AgentReports } from "../ha/agent_reports.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
-import type { Ha } from "../ha/ha.ts";
-import { tagsToJson } from "../ha/responses.ts";
+import { AGENT_IS_SILENT, orderToJson, tagsToJson } from "../ha/responses.ts";
 import { CLUSTER } from "../ha/state.ts";
+import {
+  booleanParameter,
+  defineRoute,
+  optionalIntegerParameter,
+  stringParameter,
+} from "../platform/http/define_route.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { Route } from "../platform/http/route.ts";
+import type { JsonOf, NOW_EVENT } from "../platform/http/schemas.ts";
+import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type {
-  EventDraft,
-  EventJournal,
+import {
+  EVENT_KINDS,
+  type EventDraft,
+  type EventJournal,
+  MAX_EVENTS,
 } from "../platform/observe/event_journal.ts";
 import {
   RAFT_TIMING,
   type RaftTimingSettings,
 } from "../platform/state/parts.ts";
 
-/** The poll interval for changes without a notification, such as an agent that went silent. */
-const POLL_INTERVAL_MS = 500;
-
-/** The state that the recorder observes. All getters except `members` are cheap. */
-export interface EventSources {
-  stage(): string;
-  waitingFor(): string | null;
-  isDiskFull(): boolean;
-  /** Null while Raft is not running. */
-  leadership(): Leadership | null;
-  members(): readonly ObservedMember[];
-  cluster(): ClusterState;
-  settings(): RaftTimingSettings;
-  /** The reported state of a member's PostgreSQL; null without a report. */
-  postgres(id: number): ObservedPostgres | null;
-}
-
-/** Records state changes in a journal. */
-export interface EventRecorder {
-  /** Checks the node and the cluster for changes. Cheap if there are none. */
-  observe(): void;
-  /** Checks the agents' reports for changes. */
-  observePostgres(): void;
-  /** Marks the log replay at startup as complete. Every later change is an event. */
-  caughtUp(): void;
-  /** The last observed state. */
-  observedState(): ObservedState;
-}
-
-/**
- * Creates an event recorder. Replicated state that the node finds at startup, or replays until it has caught up,
- * produces no events.
- *
- * @param journal Receives the events.
- * @param sources The state to observe.
- */
-export function createEventRecorder(
-  journal: EventJournal,
-  sources: EventSources,
-): EventRecorder {
-  let seen: ObservedState = {
-    stage: "starting",
-    waitingFor: null,
-    isDiskFull: false,
-    raft: null,
-    members: [],
-    cluster: sources.cluster(),
-    settings: sources.settings(),
-    postgres: new Map(),
-  };
-  let isCaughtUp = false;
-
-  /** Until the node has caught up, adopt the replicated state without events. */
-  const takeAsIs = (): void => {
-    if (isCaughtUp) return;
-    seen = {
-      ...seen,
-      cluster: sources.cluster(),
-      settings: sources.settings(),
-    };
-  };
-  const take = (after: ObservedState): void => {
-    const before = seen;
-    seen = after;
-    for (const event of eventsBetween(before, after)) journal.record(event);
-  };
-  return {
-    observedState: () => seen,
-    caughtUp(): void {
-      takeAsIs();
-      isCaughtUp = true;
-    },
-    observe(): void {
-      takeAsIs();
-      if (isSame(seen, sources)) return;
-      const raft = sources.leadership();
-      const isNewGroup = raft !== null &&
-        raft.configurationIndex !== seen.raft?.configurationIndex;
-      const members = isNewGroup ? sources.members() : seen.members;
-      // Do not report existing members as added.
-      if (!isCaughtUp) seen = { ...seen, members };
-      take({
-        ...seen,
-        stage: sources.stage(),
-        waitingFor: sources.waitingFor(),
-        isDiskFull: sources.isDiskFull(),
-        raft,
-        members,
-        cluster: sources.cluster(),
-        settings: sources.settings(),
-      });
-    },
-    observePostgres(): void {
-      const heard = changedPostgres(seen, sources);
-      if (heard) take({ ...seen, postgres: heard });
-    },
-  };
-}
-
-function isSame(seen: ObservedState, sources: EventSources): boolean {
-  const raft = sources.leadership();
-  return seen.stage === sources.stage() &&
-    seen.isDiskFull === sources.isDiskFull() &&
-    seen.cluster === sources.cluster() &&
-    seen.settings === sources.settings() && isSameRaft(seen.raft, raft);
-}
-
-function isSameRaft(
-  one: Leadership | null,
-  other: Leadership | null,
-): boolean {
-  if (one === null || other === null) return one === other;
-  return one.role === other.role && one.term === other.term &&
-    one.leaderId === other.leaderId &&
-    one.configurationIndex === other.configurationIndex;
-}
-
-/** Returns the state of every member's PostgreSQL if any changed, else null. */
-function changedPostgres(
-  seen: ObservedState,
-  sources: EventSources,
-): Map<number, ObservedPostgres> | null {
-  let hasChanged = false;
-  const heard = new Map<number, ObservedPostgres>();
-  for (const id of seen.cluster.members.keys()) {
-    const former = seen.postgres.get(id);
-    const now = sources.postgres(id) ?? former;
-    if (!now) continue;
-    hasChanged ||= !former || !isSamePostgres(former, now);
-    heard.set(id, now);
-  }
-  return hasChanged ? heard : null;
-}
-
-/** Creates the recorder that writes state changes to the node's journal. The caller polls it. */
-export function createNodeEventRecorder({ node, reports }: Ha): EventRecorder {
-  const { raft, machine } = node;
-  const recorder = createEventRecorder(node.journal, {
-    stage: () => node.stage,
-    waitingFor: () => node.waitingFor,
-    isDiskFull: () => node.isDiskFull,
-    leadership: () => node.raftRuns ? raft.leadership() : null,
-    members: () => raft.status().members,
-    cluster: () => machine.get(CLUSTER),
-    settings: () => machine.get(RAFT_TIMING),
-    postgres(id): ObservedPostgres | null {
-      const report = reports.report(id);
-      if (!report) return null;
-      if (!reports.isLost(id)) return report;
-      const trouble = "Its agent does not answer";
-      return { role: "none", state: "stopped", trouble };
-    },
-  });
-  const catchUp = createCatchUpCheck(node, recorder);
-  return {
-    ...recorder,
-    observe(): void {
-      recorder.observe();
-      catchUp();
-    },
-  };
-}
-
-/** A linearizable read proves that all entries committed before it are applied. */
-function createCatchUpCheck(
-  node: LocalNode,
-  recorder: EventRecorder,
-): () => void {
-  let state: "behind" | "asking" | "caught up" = "behind";
-  return () => {
-    const { raft, raftRuns } = node;
-    if (state !== "behind" || !raftRuns) return;
-    if (raft.leadership().leaderId === 0) return;
-    state = "asking";
-    raft.read(() => recorder.caughtUp()).then(
-      () => {
-        state = "caught up";
-      },
-      () => {
-        state = "behind";
-      },
-    );
-  };
-}
-
-/** Polls for state changes until the node stops. */
-export function startEventPolling(
-  node: LocalNode,
-  recorder: EventRecorder,
-): void {
-  const look = (): void => {
-    recorder.observe();
-    recorder.observePostgres();
-  };
-  look();
-  const timer = every(systemClock(), POLL_INTERVAL_MS, look);
-  node.signal.addEventListener("abort", timer.cancel, { once: true });
-}
+/** More are refused as busy. */
+export const MAX_EVENT_SUBSCRIBERS = 200;
+/** The delay before a client reconnects. */
+const RETRY_MS = 1000;
+const KEEP_ALIVE_INTERVAL_MS = 5000;
 
 /** How events and log lines name a Raft role. */
 export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
@@ -230,80 +48,217 @@ export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
   leader: "the leader",
 };
 
-/**
- * Derives events from the difference between two observed states.
- *
- * @param before The earlier state.
- * @param after The later state.
- * @returns The events, in reporting order.
- */
+/** The reported state of a member's PostgreSQL. */
+export type ObservedPostgres = Pick<AgentReport, "role" | "state" | "trouble">;
+
+/** One node's view of all state whose changes are events. */
+export interface ObservedState {
+  readonly stage: string;
+  readonly waitingFor: string | null;
+  /** Null while Raft is not running. */
+  readonly raft: Leadership | null;
+  readonly members: readonly Pick<MemberStatus, "id" | "role" | "address">[];
+  readonly cluster: ClusterState;
+  readonly settings: RaftTimingSettings;
+  readonly isDiskFull: boolean;
+  /** By member id. */
+  readonly postgres: ReadonlyMap<number, ObservedPostgres>;
+}
+
+/** Writes changes of the node and the cluster to the journal. What the node replays at startup produces no events. */
+export class EventRecorder {
+  /** The last observed state. */
+  seen: ObservedState;
+  #replay: "behind" | "asking" | "caught up" = "behind";
+
+  constructor(
+    private readonly node: LocalNode,
+    private readonly reports: Pick<AgentReports, "report" | "isLost">,
+  ) {
+    this.seen = {
+      stage: "starting",
+      waitingFor: null,
+      isDiskFull: false,
+      raft: null,
+      members: [],
+      postgres: new Map(),
+      ...this.#replicated(),
+    };
+  }
+
+  /** Checks the node and the replicated state. Cheap if nothing has changed. */
+  observe(): void {
+    const { node } = this;
+    const { stage, waitingFor, isDiskFull } = node;
+    const raft = node.raftRuns ? node.raft.leadership() : null;
+    const replicated = this.#replicated();
+    const members =
+      raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
+        ? node.raft.status().members
+        : this.seen.members;
+    if (this.#replay !== "caught up") {
+      this.seen = { ...this.seen, ...replicated, members };
+    }
+    const { seen } = this;
+    const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull &&
+      seen.cluster === replicated.cluster &&
+      seen.settings === replicated.settings && isSameRaft(seen.raft, raft);
+    if (!isSame) {
+      this.#take({
+        stage,
+        waitingFor,
+        isDiskFull,
+        raft,
+        members,
+        ...replicated,
+      });
+    }
+    if (this.#replay !== "behind" || !raft?.leaderId) return;
+    this.#replay = "asking";
+    // A linearizable read proves that all entries committed before it are applied.
+    node.raft.read(() => {
+      this.seen = { ...this.seen, ...this.#replicated() };
+      this.#replay = "caught up";
+    }).catch(() => this.#replay = "behind");
+  }
+
+  /** Also checks the agents' reports. */
+  observeAll(): void {
+    this.observe();
+    const { seen, reports } = this;
+    const postgres = new Map<number, ObservedPostgres>();
+    let hasChanged = false;
+    for (const id of seen.cluster.members.keys()) {
+      const [former, report] = [seen.postgres.get(id), reports.report(id)];
+      const now: ObservedPostgres | undefined = report && reports.isLost(id)
+        ? { role: "none", state: "stopped", trouble: AGENT_IS_SILENT }
+        : report ?? former;
+      if (!now) continue;
+      hasChanged ||= !isSamePostgres(former, now);
+      postgres.set(id, now);
+    }
+    if (hasChanged) this.#take({ postgres });
+  }
+
+  #replicated(): Pick<ObservedState, "cluster" | "settings"> {
+    return {
+      cluster: this.node.state(CLUSTER),
+      settings: this.node.state(RAFT_TIMING),
+    };
+  }
+
+  #take(change: Partial<ObservedState>): void {
+    const before = this.seen;
+    this.seen = { ...before, ...change };
+    for (const event of eventsBetween(before, this.seen)) {
+      this.node.journal.record(event);
+    }
+  }
+}
+
+function isSameRaft(one: Leadership | null, other: Leadership | null): boolean {
+  return (["role", "term", "leaderId", "configurationIndex"] as const).every((
+    field,
+  ) => one?.[field] === other?.[field]);
+}
+
+/** Texts that differ only in numbers count as equal. */
+function isSamePostgres(
+  one: ObservedPostgres | undefined,
+  other: ObservedPostgres,
+): boolean {
+  const withoutNumbers = ({ trouble }: ObservedPostgres): unknown =>
+    trouble?.replaceAll(/[\dA-F]+/g, "0");
+  return one?.role === other.role && one.state === other.state &&
+    withoutNumbers(one) === withoutNumbers(other);
+}
+
+function event(
+  kind: EventDraft["kind"],
+  text: string,
+  fields: EventDraft["fields"],
+): EventDraft {
+  return { kind, text, fields };
+}
+
+/** The events between two observed states, in reporting order. */
 export function eventsBetween(
   before: ObservedState,
   after: ObservedState,
 ): EventDraft[] {
   return [
-    ...stageEvents(before, after),
-    ...raftEvents(before, after),
-    ...memberEvents(before, after),
-    ...diskEvents(before, after),
-    ...clusterEvents(before.cluster, after.cluster),
-    ...settingsEvents(before, after),
-    ...postgresEvents(before, after),
+    ...nodeEvents(before, after),
+    ...before.cluster === after.cluster
+      ? []
+      : clusterEvents(before.cluster, after.cluster),
+    ...timingAndPostgresEvents(before, after),
   ];
 }
 
-function stageEvents(
-  before: ObservedState,
-  { stage, waitingFor }: ObservedState,
-): EventDraft[] {
-  // Ignore `waitingFor`: it may change with every peer that the node contacts.
-  if (before.stage === stage) return [];
-  const text = waitingFor === null
-    ? `This node is ${stage}`
-    : `This node is ${stage}: ${waitingFor}`;
-  return [{ kind: "stage", text, fields: { stage, waiting_for: waitingFor } }];
-}
-
-function raftEvents(
-  { raft: was }: ObservedState,
-  { raft: is }: ObservedState,
-): EventDraft[] {
-  if (!is) return [];
-  const events: EventDraft[] = [];
-  const { leaderId, term, role } = is;
-  // A leader's re-election in a later term is an event too.
-  const isSame = was?.leaderId === leaderId &&
-    (leaderId === 0 || was.term === term);
-  if (!isSame && (leaderId !== 0 || was)) {
-    const text = leaderId === 0
-      ? `No leader is known, in term ${term}`
-      : `Node ${leaderId} leads in term ${term}`;
-    const fields = { leader_id: leaderId, term };
-    events.push({ kind: "leader", text, fields });
-  }
-  if (was?.role !== role) {
-    const text = `This node is ${
-      RAFT_ROLE_WORDS[role] ?? role
-    }, in term ${term}`;
-    events.push({ kind: "raft_role", text, fields: { role, term } });
-  }
-  return events;
-}
-
-function memberEvents(
+function* nodeEvents(
   before: ObservedState,
   after: ObservedState,
-): EventDraft[] {
-  const index = after.raft?.configurationIndex ?? 0;
-  if (index === 0 || index === before.raft?.configurationIndex) return [];
-  const former = byId(before.members);
-  const present = byId(after.members);
-  const added = after.members.filter(({ id }) => !former.has(id));
-  const removed = before.members.filter(({ id }) => !present.has(id));
-  const changed = after.members.filter((one) => {
-    const old = former.get(one.id);
-    return old && (old.role !== one.role || old.address !== one.address);
-  });
+): Generator<EventDraft> {
+  const { stage, waitingFor, raft, isDiskFull } = after;
+  // Ignore `waitingFor`: it may change with every peer that the node contacts.
+  if (before.stage !== stage) {
+    yield event(
+      "stage",
+      `This node is ${stage}${waitingFor === null ? "" : `: ${waitingFor}`}`,
+      { stage, waiting_for: waitingFor },
+    );
+  }
+  if (raft) {
+    const { leaderId, term, role, configurationIndex: index } = raft;
+    const was = before.raft;
+    // A leader's re-election in a later term is an event too.
+    const isSame = was?.leaderId === leaderId &&
+      (leaderId === 0 || was.term === term);
+    if (!isSame && (leaderId !== 0 || was)) {
+      yield event(
+        "leader",
+        leaderId === 0
+          ? `No leader is known, in term ${term}`
+          : `Node ${leaderId} leads in term ${term}`,
+        { leader_id: leaderId, term },
+      );
+    }
+    if (was?.role !== role) {
+      yield event(
+        "raft_role",
+        `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`,
+        { role, term },
+      );
+    }
+    if (index !== 0 && index !== was?.configurationIndex) {
+      yield* groupEvents(before.members, after.members, index);
+    }
+  }
+  if (before.isDiskFull !== isDiskFull) {
+    yield event(
+      "disk",
+      isDiskFull
+        ? "This node's disk is full: writes wait until there is space"
+        : "This node's disk has space again",
+      { full: isDiskFull },
+    );
+  }
+}
+
+function* groupEvents(
+  before: ObservedState["members"],
+  after: ObservedState["members"],
+  index: number,
+): Generator<EventDraft> {
+  const added = after.filter(({ id }) => !before.some((one) => one.id === id));
+  const removed = before.filter(({ id }) =>
+    !after.some((one) => one.id === id)
+  );
+  const changed = after.filter(({ id, role, address }) =>
+    before.some((one) =>
+      one.id === id && (one.role !== role || one.address !== address)
+    )
+  );
   const parts = [
     ...added.map(({ id, role }) => `node ${id} joined as a ${role}`),
     ...removed.map(({ id }) => `node ${id} was removed`),
@@ -311,165 +266,156 @@ function memberEvents(
       `node ${id} is a ${role} at ${address}`
     ),
   ];
-  if (parts.length === 0) return [];
-  return [{
-    kind: "members",
-    text: `The members changed: ${parts.join(", ")}`,
-    fields: {
-      configuration_index: index,
-      added: added.map(({ id }) => id),
-      removed: removed.map(({ id }) => id),
-      changed: changed.map(({ id }) => id),
-      members: after.members.map(({ id, role, address }) => ({
-        id,
-        role,
-        raft_address: address,
-      })),
-    },
-  }];
-}
-
-function byId(
-  members: readonly ObservedMember[],
-): Map<number, ObservedMember> {
-  return new Map(members.map((one) => [one.id, one]));
-}
-
-function diskEvents(
-  before: ObservedState,
-  { isDiskFull }: ObservedState,
-): EventDraft[] {
-  if (before.isDiskFull === isDiskFull) return [];
-  const text = isDiskFull
-    ? "This node's disk is full: writes wait until there is space"
-    : "This node's disk has space again";
-  return [{ kind: "disk", text, fields: { full: isDiskFull } }];
-}
-
-function settingsEvents(
-  before: ObservedState,
-  { settings }: ObservedState,
-): EventDraft[] {
-  const { heartbeatIntervalMs, electionTimeoutMs } = settings;
-  const isSame = before.settings.heartbeatIntervalMs === heartbeatIntervalMs &&
-    before.settings.electionTimeoutMs === electionTimeoutMs;
-  if (isSame) return [];
-  return [{
-    kind: "settings",
-    text: `All nodes have a heartbeat interval of ${heartbeatIntervalMs} ms ` +
-      `and an election timeout of ${electionTimeoutMs} ms`,
-    fields: {
-      heartbeat_interval_ms: heartbeatIntervalMs,
-      election_timeout_ms: electionTimeoutMs,
-    },
-  }];
-}
-
-function postgresEvents(
-  before: ObservedState,
-  after: ObservedState,
-): EventDraft[] {
-  return [...after.postgres].flatMap(([id, now]) => {
-    const former = before.postgres.get(id);
-    if (former && isSamePostgres(former, now)) return [];
-    const { role, state, trouble } = now;
-    const what = role === "none" ? "" : ` as ${role}`;
-    const why = trouble === null ? "" : `: ${trouble}`;
-    return [{
-      kind: "postgres" as const,
-      text: `PostgreSQL of node ${id} is ${state}${what}${why}`,
-      fields: { id, role, state, trouble },
-    }];
+  if (parts.length === 0) return;
+  yield event("members", `The members changed: ${parts.join(", ")}`, {
+    configuration_index: index,
+    added: added.map(({ id }) => id),
+    removed: removed.map(({ id }) => id),
+    changed: changed.map(({ id }) => id),
+    members: after.map(({ id, role, address }) => ({
+      id,
+      role,
+      raft_address: address,
+    })),
   });
 }
 
-/** Whether two observations are equal. Problem texts that differ only in numbers count as equal. */
-function isSamePostgres(
-  one: ObservedPostgres,
-  other: ObservedPostgres,
-): boolean {
-  return one.role === other.role && one.state === other.state &&
-    (one.trouble === other.trouble ||
-      withoutNumbers(one.trouble) === withoutNumbers(other.trouble));
+function* timingAndPostgresEvents(
+  before: ObservedState,
+  { settings, postgres }: ObservedState,
+): Generator<EventDraft> {
+  const { heartbeatIntervalMs: heartbeatMs, electionTimeoutMs: electionMs } =
+    settings;
+  if (
+    before.settings.heartbeatIntervalMs !== heartbeatMs ||
+    before.settings.electionTimeoutMs !== electionMs
+  ) {
+    yield event(
+      "settings",
+      `All nodes have a heartbeat interval of ${heartbeatMs} ms and an election timeout of ${electionMs} ms`,
+      { heartbeat_interval_ms: heartbeatMs, election_timeout_ms: electionMs },
+    );
+  }
+  for (const [id, now] of postgres) {
+    if (isSamePostgres(before.postgres.get(id), now)) continue;
+    const { role, state, trouble } = now;
+    const what = role === "none" ? "" : ` as ${role}`;
+    const why = trouble === null ? "" : `: ${trouble}`;
+    yield event(
+      "postgres",
+      `PostgreSQL of node ${id} is ${state}${what}${why}`,
+      { id, role, state, trouble },
+    );
+  }
 }
 
-function withoutNumbers(text: string | null): string | null {
-  return text?.replaceAll(/[\dA-F]+/g, "0") ?? null;
-}
-
-/**
- * Derives events from the difference between two states of the PostgreSQL cluster.
- *
- * @param before The earlier state.
- * @param after The later state.
- */
-function clusterEvents(
+function* clusterEvents(
   before: ClusterState,
   after: ClusterState,
-): EventDraft[] {
-  if (before === after) return [];
-  return [
-    ...phaseEvents(before.phase, after.phase),
-    ...primaryEvents(before, after),
-    ...failoverEvents(before.history, after.history),
-    ...pauseAndModeEvents(before, after),
-    ...dataMemberEvents(before, after),
-    ...configEvents(before, after),
-  ];
+): Generator<EventDraft> {
+  const phase = phaseEvent(after.phase);
+  if (phase.text !== phaseEvent(before.phase).text) yield phase;
+  const [former, primary] = [openPrimary(before), openPrimary(after)];
+  if (former.id !== primary.id || former.epoch !== primary.epoch) {
+    const { id, epoch } = primary;
+    const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
+    yield event(
+      "primary",
+      id === 0
+        ? "No primary is open"
+        : `Node ${id} is the primary, in epoch ${epoch}`,
+      { id, epoch, timeline },
+    );
+  }
+
+  for (
+    const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs }
+      of after.history
+  ) {
+    const wasOpen = before.history.some((one) =>
+      one.epoch === epoch && one.openedAtMs !== null
+    );
+    if (openedAtMs === null || wasOpen) continue;
+    const whom = from === 0 ? `node ${to}` : `node ${to} after node ${from}`;
+    yield event(
+      "failover",
+      `The ${kind} to epoch ${epoch} is complete: ${whom}`,
+      { epoch, kind, reason, detail, from, to, took_ms: openedAtMs - lostAtMs },
+    );
+  }
+
+  const { paused, mode } = after;
+  if (before.paused !== paused) {
+    yield event(
+      "paused",
+      paused ? "Automatic failover is paused" : "Automatic failover is resumed",
+      { paused },
+    );
+  }
+  if (before.mode !== mode) {
+    yield event("mode", `The synchronous mode is ${mode}`, { mode });
+  }
+
+  for (
+    const id of new Set([...before.members.keys(), ...after.members.keys()])
+  ) {
+    yield* dataMemberEvents(id, before.members.get(id), after.members.get(id));
+  }
+
+  const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
+  if (!is || was?.version === is.version) return;
+  // Only names: a parameter's value may be secret.
+  const changed = diffParameters(
+    was ? flattenConfigVersion(was) : {},
+    flattenConfigVersion(is),
+  ).map(({ name }) => name);
+  const { version, author, comment } = is;
+  yield event(
+    "config",
+    `Version ${version} of the configuration: ${
+      changed.join(", ") || "no change"
+    }`,
+    { version, author, comment, changed },
+  );
 }
 
-function phaseEvents(before: ClusterPhase, after: ClusterPhase): EventDraft[] {
-  const [was, is] = [phaseText(before), phaseText(after)];
-  if (was.text === is.text) return [];
-  return [{ kind: "phase", ...is }];
-}
-
-function phaseText(
-  phase: ClusterPhase,
-): Pick<EventDraft, "text" | "fields"> {
-  const { kind } = phase;
-  switch (kind) {
+function phaseEvent(phase: ClusterPhase): EventDraft {
+  const epoch = "epoch" in phase ? phase.epoch : 0;
+  const say = (text: string, more = {}): EventDraft =>
+    event("phase", text, { phase: phase.kind, epoch, ...more });
+  switch (phase.kind) {
     case "unformed":
-      return {
-        text: "There is no database yet",
-        fields: { phase: kind, epoch: 0 },
-      };
+      return say("There is no database yet");
     case "founding": {
       const { founder, attempt } = phase;
-      return {
-        text: `Node ${founder} makes the database, attempt ${attempt}`,
-        fields: { phase: kind, epoch: 0, founder, attempt },
-      };
+      return say(`Node ${founder} makes the database, attempt ${attempt}`, {
+        founder,
+        attempt,
+      });
     }
     case "sealing": {
-      const { epoch, attempt, catchUp } = phase;
-      const how = attempt.kind === "planned"
+      const { attempt: { kind }, catchUp } = phase;
+      const how = kind === "planned"
         ? "for a switchover"
-        : attempt.kind === "forced"
+        : kind === "forced"
         ? "for a forced failover"
         : "because the primary is lost";
       const waits = catchUp
         ? `; node ${catchUp.target.id} catches up from node ${catchUp.source.id}`
         : "";
-      return {
-        text: `Every member seals for epoch ${epoch}, ${how}${waits}`,
-        fields: { phase: kind, epoch, attempt: attempt.kind },
-      };
+      return say(`Every member seals for epoch ${epoch}, ${how}${waits}`, {
+        attempt: kind,
+      });
     }
     case "granted":
-      return {
-        text: `Epoch ${phase.epoch} is granted; its primary promotes`,
-        fields: { phase: kind, epoch: phase.epoch },
-      };
-    case "open": {
-      const { epoch, handover } = phase;
-      return {
-        text: handover
+      return say(`Epoch ${epoch} is granted; its primary promotes`);
+    case "open":
+      return say(
+        phase.handover
           ? `A switchover from the primary of epoch ${epoch} is prepared`
           : `The primary of epoch ${epoch} is open for clients`,
-        fields: { phase: kind, epoch, handover: handover !== null },
-      };
-    }
+        { handover: phase.handover !== null },
+      );
   }
 }
 
@@ -480,178 +426,219 @@ function openPrimary(state: ClusterState): { id: number; epoch: number } {
   return { id: currentPrimary(state)?.id ?? 0, epoch: phase.epoch };
 }
 
-function primaryEvents(
-  before: ClusterState,
-  after: ClusterState,
-): EventDraft[] {
-  const [was, is] = [openPrimary(before), openPrimary(after)];
-  if (was.id === is.id && was.epoch === is.epoch) return [];
-  const timeline = is.id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
-  return [{
-    kind: "primary",
-    text: is.id === 0
-      ? "No primary is open"
-      : `Node ${is.id} is the primary, in epoch ${is.epoch}`,
-    fields: { ...is, timeline },
-  }];
-}
-
-/** Reports completed changes of primary. */
-function failoverEvents(
-  before: readonly HistoryRecord[],
-  after: readonly HistoryRecord[],
-): EventDraft[] {
-  const wasOpen = new Set(
-    before.filter(({ openedAtMs }) => openedAtMs !== null)
-      .map(({ epoch }) => epoch),
-  );
-  return after.filter(({ epoch, openedAtMs }) =>
-    openedAtMs !== null && !wasOpen.has(epoch)
-  ).map(({ epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs }) => {
-    const tookMs = (openedAtMs ?? lostAtMs) - lostAtMs;
-    const whom = from === 0 ? `node ${to}` : `node ${to} after node ${from}`;
-    return {
-      kind: "failover",
-      text: `The ${kind} to epoch ${epoch} is complete: ${whom}`,
-      fields: { epoch, kind, reason, detail, from, to, took_ms: tookMs },
-    };
-  });
-}
-
-function pauseAndModeEvents(
-  before: ClusterState,
-  after: ClusterState,
-): EventDraft[] {
-  const events: EventDraft[] = [];
-  const { paused, mode } = after;
-  if (before.paused !== paused) {
-    const text = paused
-      ? "Automatic failover is paused"
-      : "Automatic failover is resumed";
-    events.push({ kind: "paused", text, fields: { paused } });
+function* dataMemberEvents(
+  id: number,
+  was?: DataMember,
+  is?: DataMember,
+): Generator<EventDraft> {
+  if (was === is) return;
+  const say = (change: string, text: string): EventDraft =>
+    event("data_member", `Node ${id} ${text}`, { id, change });
+  if (!is) return yield say("gone", "is no member any more");
+  if (!was) yield say("there", "is a member with PostgreSQL");
+  const { away, maintenance, order } = is;
+  if ((was?.away ?? false) !== away) {
+    yield away
+      ? say("away", "was stopped and left its PostgreSQL running")
+      : say("back", "manages its PostgreSQL again");
   }
-  if (before.mode !== mode) {
-    const text = `The synchronous mode is ${mode}`;
-    events.push({ kind: "mode", text, fields: { mode } });
-  }
-  return events;
-}
-
-function dataMemberEvents(
-  before: ClusterState,
-  after: ClusterState,
-): EventDraft[] {
-  const ids = new Set([...before.members.keys(), ...after.members.keys()]);
-  return [...ids].flatMap((id) => {
-    const [was, is] = [before.members.get(id), after.members.get(id)];
-    if (was === is) return [];
-    if (!is) return [dataMember(id, "gone", "is no member any more")];
-    return [
-      ...was ? [] : [dataMember(id, "there", "is a member with PostgreSQL")],
-      ...oneMemberEvents(was ?? null, is),
-    ];
-  });
-}
-
-function dataMember(id: number, change: string, text: string): EventDraft {
-  const fields = { id, change };
-  return { kind: "data_member", text: `Node ${id} ${text}`, fields };
-}
-
-function oneMemberEvents(
-  was: DataMember | null,
-  is: DataMember,
-): EventDraft[] {
-  const { id } = is;
-  const events: EventDraft[] = [];
-  if ((was?.away ?? false) !== is.away) {
-    events.push(
-      is.away
-        ? dataMember(id, "away", "was stopped and left its PostgreSQL running")
-        : dataMember(id, "back", "manages its PostgreSQL again"),
-    );
-  }
-  if (!was?.leaving && is.leaving) {
-    events.push(dataMember(id, "leaving", "is about to leave"));
-  }
+  if (!was?.leaving && is.leaving) yield say("leaving", "is about to leave");
   const tags = tagsToJson(is.tags);
   if (was && JSON.stringify(tagsToJson(was.tags)) !== JSON.stringify(tags)) {
-    const text = `The tags of node ${id} changed`;
-    events.push({ kind: "tags", text, fields: { id, tags } });
+    yield event("tags", `The tags of node ${id} changed`, { id, tags });
   }
-  if ((was?.maintenance ?? false) !== is.maintenance) {
-    const text = `Node ${id} is ${
-      is.maintenance ? "under" : "out of"
-    } maintenance`;
-    const fields = { id, maintenance: is.maintenance };
-    events.push({ kind: "maintenance", text, fields });
+  if ((was?.maintenance ?? false) !== maintenance) {
+    yield event(
+      "maintenance",
+      `Node ${id} is ${maintenance ? "under" : "out of"} maintenance`,
+      { id, maintenance },
+    );
   }
-  if (is.order && was?.order !== is.order) {
-    events.push(orderEvent(id, is.order));
-  }
-  return events;
+  if (!order || was?.order === order) return;
+  const { number, kind, state, why } = orderToJson(order);
+  yield event(
+    "order",
+    `The ${kind} of node ${id} is ${state}${why && `: ${why}`}`,
+    { id, number, order: kind, state, why },
+  );
 }
 
-function orderEvent(
-  id: number,
-  { number, kind, outcome }: MemberTask,
-): EventDraft {
-  const state = outcome === null
-    ? "under way"
-    : outcome.done
-    ? "done"
-    : "refused";
-  const why = outcome?.why ?? "";
+/** The route that streams a node's events. */
+export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
+  const streams = new EventStreams(
+    node,
+    () => observedStateToJson(recorder.seen),
+  );
+  return [defineRoute({
+    method: "GET",
+    path: "/v1/events",
+    access: "read",
+    summary: "Follow what happens on this node and in its cluster",
+    query: {
+      last: optionalIntegerParameter(
+        0,
+        "How many past events are sent first. The Last-Event-ID header takes precedence",
+        { max: MAX_EVENTS },
+      ),
+      kinds: stringParameter(
+        "The kinds of events to send, separated by commas; all when empty",
+      ),
+      once: booleanParameter("End the stream after the past events"),
+    },
+    answers: {
+      200: {
+        summary: `Events: now, lost, end, ${EVENT_KINDS.join(", ")}`,
+        contentType: "text/event-stream",
+        schema: null,
+      },
+    },
+    handle: ({ query }, { request }) => ({
+      status: 200,
+      contentType: "text/event-stream",
+      text: "",
+      stream: streams.follow(query, request).pipeThrough(
+        new ServerSentEventStream(),
+      ),
+    }),
+  })];
+}
+
+/** Serves the journal's subscribers. Each is only a cursor into the journal, without a queue. */
+export class EventStreams {
+  #count = 0;
+
+  /** `now` gives the first message of each stream. */
+  constructor(
+    private readonly node: Pick<LocalNode, "id" | "journal" | "signal">,
+    private readonly now: () => object,
+  ) {}
+
+  follow(
+    { last, kinds, once }: {
+      readonly last: number;
+      readonly kinds: string;
+      readonly once: boolean;
+    },
+    { headers, signal }: Pick<Request, "headers" | "signal">,
+  ): ReadableStream<ServerSentEventMessage> {
+    const { id, journal, signal: stopSignal } = this.node;
+    const wanted = kindsOf(kinds);
+    const known = headers.get("last-event-id");
+    const position = known === null
+      ? Math.max(journal.oldest() - 1, journal.last() - last)
+      : positionOf(journal, known);
+    if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
+      throw new Problem(
+        "busy",
+        `${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`,
+        { headers: { "retry-after": "1" } },
+      );
+    }
+    // Without a position, all retained events are sent.
+    let isForeign = position === null;
+    let after = position ?? journal.oldest() - 1;
+    const message = (event: string, body: object): ServerSentEventMessage => ({
+      event,
+      id: `${journal.boot}-${after}`,
+      data: JSON.stringify({ node: id, ...body }),
+    });
+    return followStream<ServerSentEventMessage>({
+      signal,
+      first: { ...message("now", this.now()), retry: RETRY_MS },
+      keepAlive: () => ({ comment: "nothing new" }),
+      next: (end) => {
+        const lost = isForeign ? null : journal.oldest() - 1 - after;
+        if (lost === null || lost > 0) {
+          isForeign = false;
+          after = journal.oldest() - 1;
+          const detail = lost === null
+            ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
+            : `${lost} events are not remembered any more`;
+          return [message("lost", { lost, detail })];
+        }
+        while (after < journal.last()) {
+          const one = journal.at(++after);
+          if (one && wanted.includes(one.kind)) {
+            return [
+              message(one.kind, {
+                at_ms: one.atMs,
+                text: one.text,
+                ...one.fields,
+              }),
+            ];
+          }
+        }
+        if (stopSignal.aborted) {
+          end({
+            event: "end",
+            data: JSON.stringify({
+              code: "stopping",
+              detail: "The node is stopping; follow another one",
+            }),
+          });
+        } else if (once) end();
+        return [];
+      },
+      subscribe: ({ changed, tick }) => {
+        this.#count += 1;
+        const unsubscribe = journal.onEvent(changed);
+        const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
+        stopSignal.addEventListener("abort", changed);
+        return () => {
+          this.#count -= 1;
+          unsubscribe();
+          clearInterval(timer);
+          stopSignal.removeEventListener("abort", changed);
+        };
+      },
+    });
+  }
+}
+
+function kindsOf(text: string): readonly string[] {
+  const known: readonly string[] = EVENT_KINDS;
+  const kinds = text === ""
+    ? known
+    : text.split(",").map((kind) => kind.trim());
+  const unknown = kinds.find((kind) => !known.includes(kind));
+  if (unknown === undefined) return kinds;
+  throw new Problem(
+    "bad_request",
+    `kinds: there is no kind "${unknown}", but ${known.join(", ")}`,
+  );
+}
+
+/** Where a reconnecting client resumes. Null for an ID from another node, or from an earlier run of this one. */
+function positionOf(journal: EventJournal, id: string): number | null {
+  const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
+  if (boot === undefined) {
+    throw new Problem(
+      "bad_request",
+      `Last-Event-ID "${id}" is not an event ID; leave it out to start over`,
+    );
+  }
+  const after = Number(number);
+  return boot === journal.boot && after <= journal.last() ? after : null;
+}
+
+/** The current state, sent at the start of a stream. */
+function observedStateToJson(
+  { stage, raft, cluster, isDiskFull, members }: ObservedState,
+): Omit<JsonOf<typeof NOW_EVENT>, "node"> {
+  const { phase, paused, mode } = cluster;
+  const primary = phase.kind === "open" ? currentPrimary(cluster) : null;
+  const grant = newestGrant(cluster);
   return {
-    kind: "order",
-    text: `The ${kind} of node ${id} is ${state}${why && `: ${why}`}`,
-    fields: { id, number, order: kind, state, why },
+    stage,
+    leader_id: raft?.leaderId ?? 0,
+    term: raft?.term ?? 0,
+    role: raft?.role ?? null,
+    members: members.map(({ id }) => id),
+    disk_full: isDiskFull,
+    phase: phase.kind,
+    epoch: grant?.epoch ?? 0,
+    primary: primary?.id ?? 0,
+    paused,
+    mode,
   };
-}
-
-/** Reports names only: a parameter's value may be secret. */
-function configEvents(before: ClusterState, after: ClusterState): EventDraft[] {
-  const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
-  if (!is || was?.version === is.version) return [];
-  const changed = diffParameters(
-    was ? flattenConfigVersion(was) : {},
-    flattenConfigVersion(is),
-  ).map(({ name }) => name);
-  const { version, author, comment } = is;
-  return [{
-    kind: "config",
-    text: `Version ${version} of the configuration: ${
-      changed.join(", ") || "no change"
-    }`,
-    fields: { version, author, comment, changed },
-  }];
-}
-
-/** A member of the Raft group. */
-interface ObservedMember {
-  readonly id: number;
-  readonly role: string;
-  readonly address: string;
-}
-
-/** The reported state of a member's PostgreSQL. */
-export interface ObservedPostgres {
-  readonly role: string;
-  readonly state: string;
-  /** A description of the current problem, or null. */
-  readonly trouble: string | null;
-}
-
-/** One node's view of all state whose changes are events. */
-export interface ObservedState {
-  readonly stage: string;
-  readonly waitingFor: string | null;
-  /** Null while Raft is not running. */
-  readonly raft: Leadership | null;
-  readonly members: readonly ObservedMember[];
-  readonly cluster: ClusterState;
-  readonly settings: RaftTimingSettings;
-  readonly isDiskFull: boolean;
-  /** By member id. */
-  readonly postgres: ReadonlyMap<number, ObservedPostgres>;
 }

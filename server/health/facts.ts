@@ -1,16 +1,61 @@
 import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
-import { copyOfName, type NamedHbaRule } from "../../pg/cluster/mod.ts";
+import { copyOfName } from "../../pg/cluster/mod.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
-import type { ClusterJson } from "../ha/schemas.ts";
 import type { RouterJson } from "../platform/http/schemas.ts";
-import type { MoveRisks } from "../router/queries.ts";
-import type { DiskUsage } from "./resources.ts";
-import type { DiagnosisJson, SlotJson } from "./schemas.ts";
+import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
+
+/** What a member measures of its machine and its PostgreSQL. Times are milliseconds since 1970. */
 
 /** A shorter wait for a lock is everyday work. */
 const LONG_LOCK_WAIT_MS = 3000;
+
+/** What the rules need of a member beyond its agent's report. */
+export interface Measured {
+  readonly nowMs: number;
+  readonly superuser: string;
+  readonly disks: readonly Disk[];
+  readonly certificates: readonly {
+    readonly path: string;
+    readonly expiresAtMs: number;
+  }[];
+  /** Null unless PostgreSQL serves and answers in time. */
+  readonly server: ServerFacts | null;
+  /** Null unless a wait is long. */
+  readonly locks: LockWaits | null;
+  /** Why the member or its PostgreSQL could not be asked. */
+  readonly failure: string | null;
+}
+
+/** What a member measures every few seconds, for all members. */
+export interface Vitals extends Measured {
+  readonly commits: CommitRate | null;
+  readonly router: Pick<RouterJson, "sessions" | "waiting"> | null;
+}
+
+/** What a member gathers for the doctor, including what is costly to find or to send. */
+export interface Examination extends Measured {
+  readonly version: string;
+  readonly system: string;
+  /** The node's settings by name. Of secrets they hold only the paths. */
+  readonly settings: Readonly<Record<string, string>>;
+  readonly maxOpenFiles: number | null;
+  /** The sections whose port other machines reach without TLS. */
+  readonly withoutTls: readonly string[];
+  readonly links: readonly LinkFacts[];
+  readonly weakCommits: readonly WeakCommit[];
+}
+
+export interface Disk {
+  /** `node`, `postgresql` or `wal`. */
+  readonly directory: string;
+  readonly path: string;
+  /** Null if it could not be measured. */
+  readonly usage:
+    | { readonly freeBytes: number; readonly sizeBytes: number }
+    | null;
+}
 
 /** What a member found when it tried one port of another. */
 export interface LinkFacts {
@@ -23,125 +68,59 @@ export interface LinkFacts {
   readonly clock?: { readonly aheadMs: number; readonly roundTripMs: number };
 }
 
-/** A logical slot that outlives its session, or a copy of one. */
-export interface LogicalSlotFacts {
-  readonly name: string;
-  readonly database: string;
-  readonly isFailover: boolean;
-  /** Whether it is a standby's copy of the primary's slot. */
+type LocalSlot = Omit<SlotJson, "member" | "member_id">;
+
+export interface SlotFacts extends LocalSlot {
+  readonly isTemporary: boolean;
+  /** Null for a physical slot, and before PostgreSQL 17. */
+  readonly isFailover: boolean | null;
+  /** Whether it is a standby's copy of the primary's logical slot. */
   readonly isCopy: boolean;
   readonly isUsable: boolean;
 }
 
-/** What a member's PostgreSQL says of itself. */
-export interface DatabaseFacts {
+/** A row of `pg_stat_replication`. */
+interface WalSenderFacts {
+  readonly usename: string | null;
+  readonly application_name: string;
+  readonly client_addr: string | null;
+  readonly state: string;
+  readonly sync_state: string;
+  readonly sync_priority: number;
+  /** Null if the standby is behind and has not said for how long. */
+  readonly replayLagMs: number | null;
+  readonly flushLagMs: number | null;
+}
+
+/** What a PostgreSQL says of itself. */
+export interface ServerFacts {
+  readonly startedAtMs: number;
+  /** As in `server_version_num`. */
+  readonly version: number;
+  /** The time of the last commit that was replayed. */
+  readonly replayedAtMs: number | null;
+  readonly isReplayPaused: boolean;
+  readonly senders: readonly WalSenderFacts[];
+  /** The clients' sessions. `connections` also counts pgraft's own. */
+  readonly sessions: number;
   readonly connections: number;
   /** The connections that ordinary roles may have. */
   readonly connectionLimit: number;
   readonly maxConnections: number;
-  readonly slots: readonly LocalSlot[];
-  /** Empty before PostgreSQL 17. */
-  readonly logicalSlots: readonly LogicalSlotFacts[];
+  readonly mayWaitForLock: boolean;
+  readonly slots: readonly SlotFacts[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;
+  readonly nextXid: number;
   readonly oldestXidAge: number;
   readonly isArchiveFailing: boolean;
-  /** The defaults of roles and databases with which commits do not wait for a standby's flush. */
-  readonly weakCommits: readonly {
-    readonly role: string | null;
-    readonly database: string | null;
-  }[];
 }
 
-/** What a member knows of its machine and its files. */
-export interface MachineFacts {
-  readonly system: string;
-  readonly nowMs: number;
-  /** The node's settings by name. Of secrets they hold only the paths. */
-  readonly settings: Readonly<Record<string, string>>;
-  /** `usage` is null for a directory that could not be measured. */
-  readonly disks: readonly {
-    readonly path: string;
-    readonly usage: Omit<DiskUsage, "directory"> | null;
-  }[];
-  readonly maxOpenFiles: number | null;
-  readonly certificates: readonly {
-    readonly path: string;
-    readonly expiresAtMs: number;
-  }[];
-  /** The sections whose port other machines reach without TLS. */
-  readonly withoutTls: readonly string[];
-}
-
-/** What a member gathers for the doctor. */
-export interface MemberFacts extends MachineFacts {
-  readonly version: string;
-  readonly links: readonly LinkFacts[];
-  /** Null for a witness, and with `databaseError`. */
-  readonly database: DatabaseFacts | null;
-  readonly databaseError: string | null;
-}
-
-/** A member with its facts. */
-export interface ExaminedMember extends MemberFacts {
-  readonly id: number;
-  readonly name: string;
-}
-
-/** All that the doctor's rules read. */
-export interface ClusterFacts {
-  readonly cluster: ClusterJson;
-  /** Null while the cluster's configuration has no rules of its own. */
-  readonly hba: readonly NamedHbaRule[] | null;
-  readonly members: readonly ExaminedMember[];
-  /** Absent if the primary was not asked, or did not answer. */
-  readonly risks?: MoveRisks | undefined;
-  readonly missing: readonly {
-    readonly member: string;
-    readonly why: string;
-  }[];
-}
-
-/** The findings of a rule. */
-export type Diagnoses = Iterable<DiagnosisJson>;
-
-/** A finding that will do harm later, or may be intended. */
-export function doctorWarning(
-  member: string | null,
-  text: string,
-  command: string,
-): DiagnosisJson {
-  return { severity: "warning", member, text, command };
-}
-
-/** A finding that does harm now, or at the next failure. */
-export function doctorProblem(
-  member: string | null,
-  text: string,
-  command: string,
-): DiagnosisJson {
-  return { severity: "problem", member, text, command };
-}
-
-/** Formats a size for a finding. */
-export function wholeMegabytes(bytes: number): string {
-  return `${Math.round(bytes / 1024 ** 2)} MB`;
-}
-
-/** A slot of this node's PostgreSQL. */
-export type LocalSlot = Omit<SlotJson, "member" | "member_id">;
-
-const SLOTS = `
-select slot_name as name, slot_type as type, database, slot_name ~ '^pgraft_' as managed, active, wal_status,
-  restart_lsn, safe_wal_size as safe_bytes,
-  greatest(0, case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-    else pg_catalog.pg_current_wal_lsn() end - restart_lsn) as retained_bytes
-from pg_catalog.pg_replication_slots order by slot_name`;
-
-/** Lists the replication slots. */
-export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
-  return query(SLOTS);
+/** A default of a role or a database with which commits do not wait for a standby's flush. */
+interface WeakCommit {
+  readonly role: string | null;
+  readonly database: string | null;
 }
 
 /** The sessions that wait for locks, and who blocks the one that has waited longest. */
@@ -154,36 +133,12 @@ interface LockWaits {
   readonly holderState: string | null;
 }
 
-/** What a PostgreSQL does at one moment. */
-export interface ServerLoad {
-  readonly sessions: number;
-  readonly nextXid: number;
-  /** Null unless a wait is long. */
-  readonly locks: LockWaits | null;
-  /** The members that stream from it, and how long they take to flush and to replay. */
-  readonly standbys: readonly {
-    readonly id: number;
-    readonly flushMs: number | null;
-    readonly replayMs: number | null;
-  }[];
-}
-
 /** A primary's commits between two measurements. */
 interface CommitRate {
   /** Without pgraft's own probe. */
   readonly writesPerSecond: number;
   /** The probe's mean time for a commit, without the wait for standbys. */
   readonly localCommitMs: number;
-}
-
-/** What a member measures every few seconds, for the overview of all members. */
-export interface MemberVitals {
-  /** The doctor's facts, without those that are costly to find or to send. */
-  readonly facts: MemberFacts;
-  /** Null unless PostgreSQL serves and answers in time. */
-  readonly load: ServerLoad | null;
-  readonly commits: CommitRate | null;
-  readonly router: Pick<RouterJson, "sessions" | "waiting"> | null;
 }
 
 /** The counters from which a {@linkcode CommitRate} is derived. */
@@ -193,13 +148,42 @@ export interface CommitCounters {
   readonly probe: ProbeTotals;
 }
 
-const LOAD = `
-select pg_catalog.count(*) filter (where backend_type = 'client backend') as sessions,
-  pg_catalog.count(*) filter (where wait_event_type = 'Lock' and pg_catalog.now() - state_change > '${LONG_LOCK_WAIT_MS} ms') as waiting,
+const SLOT_COLUMNS = `
+  slot_name as name, slot_type as type, database, slot_name ~ '^pgraft_' as managed, active, wal_status,
+  restart_lsn, safe_wal_size as safe_bytes,
+  greatest(0, case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
+    else pg_catalog.pg_current_wal_lsn() end - restart_lsn) as retained_bytes`;
+
+/** Columns that not every version has are read through JSON. */
+const SERVER = `
+select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
+  pg_catalog.current_setting('server_version_num')::int as version,
+  extract(epoch from pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "replayedAtMs",
+  case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end as "isReplayPaused",
+  array(select pg_catalog.to_json(sender) from (
+    select usename, application_name, client_addr, state, sync_state, sync_priority,
+      coalesce(extract(epoch from replay_lag) * 1000, case when replay_lsn >= sent_lsn then 0 end) as "replayLagMs",
+      extract(epoch from flush_lag) * 1000 as "flushLagMs"
+    from pg_catalog.pg_stat_replication order by application_name) as sender) as senders,
+  pg_catalog.count(*) filter (where backend_type = 'client backend') as sessions,
+  (select pg_catalog.count(*) from pg_catalog.pg_stat_get_activity(null) where backend_type = 'client backend') as connections,
+  pg_catalog.current_setting('max_connections')::int - pg_catalog.current_setting('superuser_reserved_connections')::int
+    - coalesce(pg_catalog.current_setting('reserved_connections', true)::int, 0) as "connectionLimit",
+  pg_catalog.current_setting('max_connections')::int as "maxConnections",
+  pg_catalog.count(*) filter (where wait_event_type = 'Lock' and pg_catalog.now() - state_change > '${LONG_LOCK_WAIT_MS} ms') > 0 as "mayWaitForLock",
+  array(select pg_catalog.to_json(slot) from (
+    select ${SLOT_COLUMNS}, temporary as "isTemporary",
+      case when slot_type = 'logical' then j -> 'failover' end as "isFailover",
+      j ->> 'synced' is not distinct from 'true' and pg_catalog.pg_is_in_recovery() as "isCopy",
+      not temporary and j ->> 'invalidation_reason' is null as "isUsable"
+    from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots,
+  pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
+  pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
+  pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
   pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
-  array(select pg_catalog.json_build_object('name', application_name,
-      'flushMs', 1000 * extract(epoch from flush_lag), 'replayMs', 1000 * extract(epoch from replay_lag))
-    from pg_catalog.pg_stat_replication) as senders
+  (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
+  pg_catalog.current_setting('archive_mode') <> 'off' and exists (select from pg_catalog.pg_stat_archiver
+    where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing"
 from ${CLIENT_ACTIVITY}`;
 
 const LOCK_WAITS = `
@@ -215,35 +199,44 @@ select (select pg_catalog.count(*) from waits) as sessions, ${
   (select state from pg_catalog.pg_stat_activity where pid = holder) as "holderState"
 from oldest`;
 
-interface LoadRow extends Pick<ServerLoad, "sessions" | "nextXid"> {
-  readonly waiting: number;
-  readonly senders: readonly (
-    & Omit<ServerLoad["standbys"][number], "id">
-    & { readonly name: string }
-  )[];
+const WEAK_COMMITS = `
+select r.rolname as role, d.datname as database
+from pg_catalog.pg_db_role_setting as s
+  left join pg_catalog.pg_roles as r on r.oid = s.setrole
+  left join pg_catalog.pg_database as d on d.oid = s.setdatabase
+where exists (select from pg_catalog.unnest(s.setconfig) as one
+  where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')`;
+
+export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
+  return query(
+    `select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`,
+  );
 }
 
-/**
- * Asks PostgreSQL what it does now.
- *
- * @param query For questions that are always cheap.
- * @param slowQuery For pg_locks, which can be large.
- */
-export async function queryServerLoad(
+export async function queryServer(query: InspectQuery): Promise<ServerFacts> {
+  const [row] = await query<ServerFacts>(SERVER, [null]);
+  return present(row, "one row");
+}
+
+/** Reading pg_locks stops the lock manager for a moment, so call this only if somebody may wait. */
+export async function queryLocks(
   query: InspectQuery,
-  slowQuery: InspectQuery,
-): Promise<ServerLoad> {
-  const [row] = await query<LoadRow>(LOAD, [null]);
-  const { waiting, senders, ...counts } = present(row, "one row");
-  // Reading pg_locks stops the lock manager for a moment, so it is read only if somebody waits.
-  const [locks = null] = waiting > 0
-    ? await slowQuery<LockWaits>(LOCK_WAITS)
-    : [];
-  const standbys = senders.flatMap(({ name, ...times }) => {
-    const id = copyOfName(name)?.copy.id;
-    return id === undefined ? [] : [{ id, ...times }];
-  });
-  return { ...counts, locks, standbys };
+): Promise<LockWaits | null> {
+  return (await query<LockWaits>(LOCK_WAITS))[0] ?? null;
+}
+
+export function queryWeakCommits(query: InspectQuery): Promise<WeakCommit[]> {
+  return query(WEAK_COMMITS);
+}
+
+/** The row of `pg_stat_replication` for a member that streams from this server. */
+export function senderTo(
+  id: number,
+  server?: ServerFacts | null,
+): WalSenderFacts | undefined {
+  return server?.senders.find((one) =>
+    copyOfName(one.application_name)?.copy.id === id
+  );
 }
 
 /** Null on a server whose probe has committed nothing meanwhile, such as a standby. */

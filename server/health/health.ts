@@ -1,177 +1,124 @@
-import { type Ha, serverLogOf } from "../ha/ha.ts";
+import { delayToNextTick, messageOf, pause } from "../../base/mod.ts";
+import { activeBackupJob } from "../../pg/archive/mod.ts";
+import { newestConfig } from "../../pg/cluster/mod.ts";
+import { ARCHIVE } from "../backup/member.ts";
+import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
+import type { Ha } from "../ha/ha.ts";
+import { SCHEDULE } from "../ha/jobs.ts";
+import { countFailoverCandidates } from "../ha/responses.ts";
+import { jobToJson } from "../ha/routes.ts";
+import type { ClusterJson } from "../ha/schemas.ts";
 import type { Members } from "../members/members.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { logger } from "../platform/observe/logger.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
-import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
-import { Question } from "../platform/peers/question.ts";
+import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
+import type { MoveRisks } from "../router/queries.ts";
 import type { Routing } from "../router/service.ts";
-import {
-  type CatalogChange,
-  changeCatalog,
-  queryDatabases,
-  queryUsers,
-} from "./catalog.ts";
-import { createNodeEventRecorder, type EventRecorder } from "./events.ts";
-import { type MemberVitals, querySlots } from "./facts.ts";
-import { createVitalsMeter, gatherFacts } from "./gather.ts";
-import {
-  type LogPageRequest,
-  pageOfAgentLog,
-  readServerLogPage,
-} from "./logs.ts";
-import { createClusterMonitor } from "./monitor.ts";
-import {
-  createResourceMeter,
-  defineResourceMetrics,
-  type ResourceMeter,
-} from "./resources.ts";
-import {
-  querySessions,
-  signalSession,
-  type SignalTarget,
-  watchForCancelledWait,
-} from "./sessions.ts";
+import { EventRecorder } from "./events.ts";
+import type { Examination, Vitals } from "./facts.ts";
+import { Findings, FINDINGS_GAUGE, withMeasurements } from "./findings.ts";
+import { Meter } from "./meter.ts";
+import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
+import type { Facts } from "./rules.ts";
+import type { DoctorJson } from "./schemas.ts";
+import { clusterToJson, type ClusterView } from "./status.ts";
 
-/** Shorter than the default timeout of `ctl`. */
-const SIGNAL = { timeoutMs: 9000, isChange: true };
-const CATALOG_CHANGE = { timeoutMs: 50_000, isChange: true };
+/** Until the node runs, nothing announces a change of its stage. */
+const STARTING_POLL_MS = 500;
+const LOG = logger("api");
 
-/** What a node knows of its own and its cluster's health, and what operators can ask any member. */
+/** What a node knows of its own and its cluster's health. */
 export class Health {
   readonly node: LocalNode;
   readonly ha: Ha;
-  readonly resources: ResourceMeter;
+  readonly meter: Meter;
   readonly recorder: EventRecorder;
-  readonly monitor = createClusterMonitor(() => Date.now());
-  readonly questions;
+  readonly monitor = new Monitor(() => Date.now());
+  readonly #questions;
+  readonly #findings = new Findings();
 
   constructor(readonly members: Members, readonly routing: Routing) {
     const ha = this.ha = members.ha;
     const node = this.node = ha.node;
-    const {
-      clock,
-      config,
-      credentials: { certificates },
-      metrics: { registry },
-    } = node;
-    const resources = this.resources = createResourceMeter(
-      config,
-      () => ha.servingInstance(),
-      clock,
+    const meter = this.meter = new Meter(members, routing);
+    this.recorder = new EventRecorder(node, ha.reports);
+    ha.reports.listeners.push(() => this.recorder.observeAll());
+    node.metrics.registry.read(
+      () => node.stage === "running" ? this.cluster().findings : null,
+      [FINDINGS_GAUGE],
     );
-    const recorder = this.recorder = createNodeEventRecorder(ha);
-    ha.reports.listeners.push(() => recorder.observePostgres());
-    const serverLog = serverLogOf(config);
-    const run = Date.now().toString(36);
-    this.questions = {
-      agentLog: new Question(
-        node,
-        "agent_log",
-        (page: LogPageRequest) =>
-          pageOfAgentLog(node.host.recentLogs(), run, page),
-      ),
-      serverLog: new Question(
-        node,
-        "postgresql_log",
-        (page: LogPageRequest) => {
-          ha.requireInstance();
-          return readServerLogPage(serverLog, page);
-        },
-      ),
-      sessions: new Question(
-        node,
-        "sessions",
-        (pid: number | null) =>
-          ha.inspect((query) => querySessions(query, pid)),
-      ),
-      cancel: new Question(
-        node,
-        "cancel",
-        (target: SignalTarget) =>
-          ha.inspect((query) =>
-            watchForCancelledWait(
-              serverLog,
-              () => signalSession(query, clock, "cancel", target),
-            )
-          ),
-        SIGNAL,
-      ),
-      terminate: new Question(
-        node,
-        "terminate",
-        (target: SignalTarget) =>
-          ha.inspect((query) =>
-            signalSession(query, clock, "terminate", target)
-          ),
-        SIGNAL,
-      ),
-      slots: new Question(
-        node,
-        "slots",
-        (_input: null) => ha.inspect(querySlots),
-      ),
-      users: new Question(
-        node,
-        "users",
-        (_input: null) => ha.inspect(queryUsers),
-      ),
-      databases: new Question(
-        node,
-        "databases",
-        (_input: null) => ha.inspect(queryDatabases),
-      ),
-      changeCatalog: new Question(
-        node,
-        "change_catalog",
-        (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
-        CATALOG_CHANGE,
-      ),
-      facts: new Question(
-        node,
-        "facts",
-        (_input: null) => gatherFacts(members, resources),
-      ),
-      vitals: new Question<null, MemberVitals>(
-        node,
-        "vitals",
-        createVitalsMeter(routing, resources),
-      ),
+    this.#questions = {
+      vitals: new Question<null, Vitals>(node, "vitals", meter.vitals),
       samples: new Question(
         node,
         "samples",
-        (_input: null) => this.monitor.samples(),
-      ),
-      audit: new Question(
-        node,
-        "audit",
-        (limit: number) => node.audit.changes().slice(-limit),
+        (_input: null) => this.monitor.samples,
       ),
     };
-    defineResourceMetrics(
-      registry,
-      () => ({
-        disks: resources.disks(),
-        isRaftDiskFull: node.isDiskFull,
-        postgres: resources.postgres(),
-      }),
-    );
-    defineListenerMetrics(registry, () => [
-      {
-        name: "api",
-        stats: node.apiStats(),
-        expiresAt: certificates.api?.expiresAt() ?? null,
-      },
-      {
-        name: "peers",
-        stats: node.peers.listenerStats(),
-        expiresAt: certificates.peers?.expiresAt() ?? null,
-      },
-      {
-        name: "postgresql",
-        stats: null,
-        expiresAt: resources.certificateExpiresAt(),
-      },
-    ]);
+  }
+
+  /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
+  cluster(): ClusterJson {
+    const view = clusterToJson(this.ha);
+    return {
+      ...view,
+      findings: this.#findings.of(this.#facts(view, this.monitor.vitals)),
+    };
+  }
+
+  /** Applies the same rules to what the members have answered to the question `facts`. */
+  diagnose(
+    { answers, missing }: GatheredAnswers<Examination>,
+    risks?: MoveRisks,
+  ): DoctorJson {
+    const measured = new Map<number, Partial<Examination>>();
+    for (const { member_id, answer } of answers) {
+      measured.set(member_id, answer);
+    }
+    for (const { member_id, why } of missing) {
+      measured.set(member_id, { failure: why });
+    }
+    return this.#findings.byCheck({
+      ...this.#facts(clusterToJson(this.ha), measured),
+      isDoctor: true,
+      hba: newestConfig(this.ha.state())?.hba,
+      risks,
+    });
+  }
+
+  /** Measures the cluster until the node stops, also while nobody asks: the charts and the findings' times need it. */
+  async run(): Promise<void> {
+    const { node, ha } = this;
+    const { clock, signal } = node;
+    while (!signal.aborted) {
+      // Raft's changes and the agents' reports announce most events. This finds the rest.
+      this.recorder.observeAll();
+      const isRunning = node.stage === "running";
+      await pause(
+        clock,
+        delayToNextTick(
+          clock.nowMs(),
+          isRunning ? CHART_INTERVAL_MS : STARTING_POLL_MS,
+        ),
+        signal,
+      );
+      if (!isRunning || signal.aborted) continue;
+      try {
+        const reachable = node.status().members.filter((one) =>
+          node.isReachable(one)
+        );
+        await this.monitor.measure(
+          this.#questions,
+          reachable.map(({ id }) => id),
+          () => clusterToJson(ha),
+        );
+        this.cluster();
+      } catch (error) {
+        // All nodes judge the same answers, so an error here must not end them.
+        LOG.debug("The cluster was not measured", { reason: messageOf(error) });
+      }
+    }
   }
 
   /** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
@@ -179,8 +126,29 @@ export class Health {
     // While the router restarts, its last statistics are used.
     await Promise.all([
       this.routing.router?.stats().catch(() => {}),
-      this.resources.refresh(),
+      this.meter.refresh(),
     ]);
     return this.node.metrics.registry;
+  }
+
+  #facts(
+    view: ClusterView,
+    measured: ReadonlyMap<number, Partial<Examination>>,
+  ): Facts {
+    const { ha, node } = this;
+    const { archive } = node.state(ARCHIVE);
+    const backupJob = archive && activeBackupJob(archive);
+    return {
+      ...view,
+      members: view.members.map((one) =>
+        withMeasurements(one, measured.get(one.id))
+      ),
+      nowMs: Date.now(),
+      history: ha.state().history,
+      candidates: countFailoverCandidates(ha),
+      jobs: node.state(SCHEDULE).map(jobToJson),
+      backupJob: backupJob ? backupJobToJson(backupJob) : null,
+      backupProblems: currentBackupHealth(node)?.problems ?? [],
+    };
   }
 }

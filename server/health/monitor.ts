@@ -1,18 +1,10 @@
 import { messageOf } from "../../base/mod.ts";
-import type { ClusterJson } from "../ha/schemas.ts";
 import type { Question } from "../platform/peers/question.ts";
-import type { MemberVitals } from "./facts.ts";
-import type { ChartSampleJson, TroubleJson } from "./schemas.ts";
-import {
-  bytesBehind,
-  findTroubles,
-  type FoundTrouble,
-  type Situation,
-  type VitalsByMember,
-} from "./troubles.ts";
+import { senderTo, type Vitals } from "./facts.ts";
+import { bytesBehind } from "./rules.ts";
+import type { ChartSampleJson } from "./schemas.ts";
+import type { ClusterView } from "./status.ts";
 
-/** A trouble that comes back within this time is the same. Measurements are missing during a failover, for example. */
-const SAME_TROUBLE_MS = 15_000;
 /** How long a member's last whole measurement stands in for those that fail. */
 const STAND_IN_MS = 15_000;
 /** The time between two samples. */
@@ -20,149 +12,80 @@ export const CHART_INTERVAL_MS = 5000;
 const KEPT_MS = 3_600_000;
 const MAX_SAMPLES = KEPT_MS / CHART_INTERVAL_MS;
 
-interface MonitorQuestions {
-  readonly vitals: Pick<Question<null, MemberVitals>, "ask">;
-  /** A node that has just started has none of the last hour. */
-  readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
-}
+/** By member ID. Of a member that did not answer, only `failure` is known. */
+type VitalsByMember = ReadonlyMap<number, Partial<Vitals>>;
 
 /** A node's memory of its cluster. Every node keeps one for all members, so a dead primary takes nothing with it. */
-export interface ClusterMonitor {
-  /**
-   * Asks the members for their measurements, and adds a sample.
-   *
-   * @param ask Asks a member.
-   * @param reachable The members that are worth asking.
-   * @param cluster Returns the cluster as it is when they have answered.
-   */
-  measure(
-    ask: MonitorQuestions,
-    reachable: readonly number[],
-    cluster: () => ClusterJson,
-  ): Promise<void>;
-  measurements(): Pick<Situation, "vitals" | "unmeasured">;
+export class Monitor {
+  vitals: VitalsByMember = new Map();
   /** The last hour, oldest first. */
-  samples(): readonly ChartSampleJson[];
-  /** What is wrong now, and since when. */
-  troubles(situation: Situation): TroubleJson[];
-}
+  samples: readonly ChartSampleJson[] = [];
+  readonly #wholeAtMs = new Map<number, number>();
+  #hasPast = false;
 
-/** What a member has answered, and why that is not all. */
-interface Measurement {
-  readonly vitals: MemberVitals | null;
-  readonly failure: string | null;
-}
+  constructor(private readonly wallMs: () => number) {}
 
-/** A member's measurement for the rules, and when it last gave a whole one. */
-interface KnownMember extends Measurement {
-  readonly wholeAtMs: number;
-}
-
-function measureMember(
-  ask: MonitorQuestions,
-  id: number,
-): Promise<Measurement> {
-  return ask.vitals.ask(id, null).then(
-    (vitals) => ({ vitals, failure: vitals.facts.databaseError }),
-    (error) => ({ vitals: null, failure: messageOf(error) }),
-  );
-}
-
-/** A member that is in trouble is often late, and its troubles must not vanish just then. */
-function knownAfter(
-  before: KnownMember | undefined,
-  now: Measurement,
-  nowMs: number,
-): KnownMember {
-  if (now.failure === null) return { ...now, wholeAtMs: nowMs };
-  const { wholeAtMs = nowMs, vitals = now.vitals } = before ?? {};
-  return nowMs - wholeAtMs > STAND_IN_MS
-    ? { ...now, wholeAtMs }
-    : { vitals, failure: null, wholeAtMs };
-}
-
-function vitalsAmong(
-  members: Iterable<readonly [number, Measurement]>,
-): VitalsByMember {
-  return new Map(
-    [...members].flatMap(([id, { vitals }]) => vitals ? [[id, vitals]] : []),
-  );
-}
-
-/** Numbers in a text change while the trouble stays the same. */
-function identityOf({ kind, member_id, title }: FoundTrouble): string {
-  return `${kind} ${member_id} ${title.replaceAll(/\d+/g, "")}`;
-}
-
-function createTroubleDates(): ClusterMonitor["troubles"] {
-  const dates = new Map<string, { firstMs: number; lastMs: number }>();
-  return (situation) => {
-    const { nowMs } = situation;
-    for (const [key, { lastMs }] of dates) {
-      if (Math.abs(nowMs - lastMs) > SAME_TROUBLE_MS) dates.delete(key);
-    }
-    return findTroubles(situation).map((found) => {
-      const key = identityOf(found);
-      const firstMs = dates.get(key)?.firstMs ?? nowMs;
-      dates.set(key, { firstMs, lastMs: nowMs });
-      return { since_ms: firstMs, ...found };
-    });
-  };
-}
-
-/**
- * Creates a monitor that knows nothing yet.
- *
- * @param wallMs Unix time in milliseconds.
- */
-export function createClusterMonitor(wallMs: () => number): ClusterMonitor {
-  let known = new Map<number, KnownMember>();
-  let samples: readonly ChartSampleJson[] = [];
-  let hasPast = false;
-  return {
-    async measure(ask, reachable, cluster): Promise<void> {
-      const answers = await Promise.all(
-        reachable.map(async (id) =>
-          [id, await measureMember(ask, id)] as const
-        ),
-      );
-      const [nowMs, vitals] = [wallMs(), vitalsAmong(answers)];
-      known = new Map(
-        answers.map(([id, one]) => [id, knownAfter(known.get(id), one, nowMs)]),
-      );
-      samples = appendSamples(samples, [
-        chartSampleOf({ nowMs, cluster: cluster(), vitals }),
-      ]);
-      if (hasPast || vitals.size < 2) return;
-      hasPast = true;
-      const all = await Promise.all(
-        reachable.map((id) => ask.samples.ask(id, null).catch(() => [])),
-      );
-      const [longest = []] = all.sort((a, b) => b.length - a.length);
-      samples = appendSamples(longest, samples);
+  /** Asks the reachable members for their vitals, and adds a sample of the cluster as it is when they have answered. */
+  async measure(
+    ask: {
+      readonly vitals: Pick<Question<null, Vitals>, "ask">;
+      readonly samples: Pick<Question<null, readonly ChartSampleJson[]>, "ask">;
     },
-    measurements: () => ({
-      vitals: vitalsAmong(known),
-      unmeasured: new Map(
-        [...known].flatMap(([id, { failure }]) =>
-          failure === null ? [] : [[id, failure]]
+    reachable: readonly number[],
+    cluster: () => ClusterView,
+  ): Promise<void> {
+    const answers = new Map<number, Partial<Vitals>>(
+      await Promise.all(
+        reachable.map(async (id) =>
+          [
+            id,
+            await ask.vitals.ask(id, null).catch((error) => ({
+              failure: messageOf(error),
+            })),
+          ] as const
         ),
       ),
-    }),
-    samples: () => samples,
-    troubles: createTroubleDates(),
-  };
+    );
+    const nowMs = this.wallMs();
+    this.vitals = new Map(
+      [...answers].map(([id, now]) => [id, this.#orStandIn(id, now, nowMs)]),
+    );
+    this.samples = appendSamples(this.samples, [
+      chartSampleOf(nowMs, cluster(), answers),
+    ]);
+    // A node that has just started has none of the last hour.
+    if (
+      this.#hasPast ||
+      [...answers.values()].filter(({ disks }) => disks).length < 2
+    ) return;
+    this.#hasPast = true;
+    const all = await Promise.all(
+      reachable.map((id) => ask.samples.ask(id, null).catch(() => [])),
+    );
+    const [longest = []] = all.sort((a, b) => b.length - a.length);
+    this.samples = appendSamples(longest, this.samples);
+  }
+
+  /** A member that is in trouble is often late, and its findings must not vanish just then. */
+  #orStandIn(id: number, now: Partial<Vitals>, nowMs: number): Partial<Vitals> {
+    const before = this.vitals.get(id);
+    if (!now.failure || !before) this.#wholeAtMs.set(id, nowMs);
+    const standsIn = now.failure &&
+      nowMs - (this.#wholeAtMs.get(id) ?? 0) <= STAND_IN_MS;
+    return standsIn ? { ...before ?? now, failure: null } : now;
+  }
 }
 
-type Measured = Pick<Situation, "nowMs" | "cluster" | "vitals">;
-
 /** A commit is flushed on the primary, and then waits for the fastest standbys of the sync rule. */
-function commitMsOf({ cluster, vitals }: Measured): number | null {
-  const { commits, load } = vitals.get(cluster.primary?.id ?? 0) ?? {};
-  if (!commits || !load) return null;
-  const { required = 0, standbys = [] } = cluster.sync ?? {};
-  const waitsMs = load.standbys.filter(({ id }) => standbys.includes(id))
-    .flatMap(({ flushMs }) => flushMs ?? []).toSorted((a, b) => a - b);
+function commitMsOf(
+  { sync }: ClusterView,
+  { commits, server }: Partial<Vitals>,
+): number | null {
+  if (!commits) return null;
+  const { required = 0, standbys = [] } = sync ?? {};
+  const waitsMs = standbys.flatMap((id) =>
+    senderTo(id, server)?.flushLagMs ?? []
+  ).sort((a, b) => a - b);
   const waitMs = required === 0 ? 0 : waitsMs[required - 1];
   return waitMs === undefined
     ? null
@@ -170,17 +93,22 @@ function commitMsOf({ cluster, vitals }: Measured): number | null {
 }
 
 /** Condenses the members' measurements to one sample. */
-export function chartSampleOf(measured: Measured): ChartSampleJson {
-  const { nowMs, cluster, vitals } = measured;
-  const commits = vitals.get(cluster.primary?.id ?? 0)?.commits;
+export function chartSampleOf(
+  nowMs: number,
+  cluster: ClusterView,
+  vitals: VitalsByMember,
+): ChartSampleJson {
+  const primary = vitals.get(cluster.primary?.id ?? 0) ?? {};
   const lags = cluster.members.flatMap((one) => bytesBehind(one) ?? []);
-  const counts = [...vitals.values()].flatMap(({ load }) =>
-    load?.sessions ?? []
+  const counts = [...vitals.values()].flatMap(({ server }) =>
+    server?.sessions ?? []
   );
   return {
     at_ms: nowMs,
-    writes: commits ? Math.round(commits.writesPerSecond) : null,
-    commit_ms: commitMsOf(measured),
+    writes: primary.commits
+      ? Math.round(primary.commits.writesPerSecond)
+      : null,
+    commit_ms: commitMsOf(cluster, primary),
     lag_bytes: lags.length === 0 ? null : Math.max(...lags),
     sessions: counts.length === 0 ? null : counts.reduce((a, b) => a + b),
   };

@@ -1,17 +1,5 @@
-import {
-  delayToNextTick,
-  every,
-  messageOf,
-  pause,
-  systemClock,
-  type Timer,
-} from "../../base/mod.ts";
-import { activeBackupJob } from "../../pg/archive/mod.ts";
-import { ARCHIVE } from "../backup/member.ts";
-import { backupJobToJson } from "../backup/routes.ts";
-import { SCHEDULE } from "../ha/jobs.ts";
-import { countFailoverCandidates, historyToJson } from "../ha/responses.ts";
-import { jobToJson } from "../ha/routes.ts";
+import { every, systemClock, type Timer } from "../../base/mod.ts";
+import { historyRecordToJson } from "../ha/responses.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -22,25 +10,19 @@ import { Problem, type Right } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import type { MemberVitals } from "./facts.ts";
+import type { Vitals } from "./facts.ts";
+import { summarizeCluster } from "./findings.ts";
 import type { Health } from "./health.ts";
-import { CHART_INTERVAL_MS } from "./monitor.ts";
+import { isMemberSilent } from "./rules.ts";
 import {
   CHARTS_RESPONSE,
   type MemberVitalsJson,
   OVERVIEW_RESPONSE,
   type OverviewJson,
 } from "./schemas.ts";
-import { clusterToJson } from "./status.ts";
-import {
-  isMemberSilent,
-  type Situation,
-  summarizeCluster,
-} from "./troubles.ts";
+import { showRoute } from "./status.ts";
 
-const LOG = logger("api");
 /** How many pages a node serves at once; more are refused as busy, and go to another node. */
 export const MAX_OVERVIEW_STREAMS = 500;
 /** The time between two lines while nothing happens. */
@@ -52,7 +34,7 @@ const STREAM_LIFE_MS = 60_000;
 
 /** The routes that the page's first screen reads. */
 export function overviewRoutes(health: Health): Route[] {
-  const follow = createOverviewStreams(
+  const streams = new OverviewStreams(
     health.node,
     () => overviewToJson(health),
   );
@@ -71,75 +53,31 @@ export function overviewRoutes(health: Health): Route[] {
       handle: ({ query }, { identity, request }) => {
         const right = identity.right ?? "read";
         return query.follow
-          ? follow(right, request.signal)
+          ? streams.follow(right, request.signal)
           : respondWith(OVERVIEW_RESPONSE, {
             right,
             ...overviewToJson(health),
           });
       },
     }),
-    defineRoute({
-      method: "GET",
-      path: "/v1/charts",
-      access: "read",
-      summary: "Writes, commit latency, lag and sessions of the last hour",
-      answers: jsonAnswers(CHARTS_RESPONSE),
-      handle: () =>
-        respondWith(CHARTS_RESPONSE, { samples: health.monitor.samples() }),
-    }),
+    showRoute(
+      "/v1/charts",
+      "read",
+      "Writes, commit latency, lag and sessions of the last hour",
+      CHARTS_RESPONSE,
+      () => ({ samples: health.monitor.samples }),
+    ),
   ];
 }
 
-/** Measures the cluster until the node stops, also while no page is open: the charts and the times of troubles need it. */
-export async function monitorCluster(health: Health): Promise<void> {
-  const { monitor, questions, ha, node } = health;
-  const { clock, signal } = node;
-  while (true) {
-    const delayMs = delayToNextTick(clock.nowMs(), CHART_INTERVAL_MS);
-    await pause(clock, delayMs, signal);
-    if (signal.aborted) return;
-    try {
-      await monitor.measure(
-        questions,
-        node.status().members.filter((one) => node.isReachable(one)).map((
-          { id },
-        ) => id),
-        () => clusterToJson(ha),
-      );
-      monitor.troubles(situationOf(health));
-    } catch (error) {
-      // All nodes judge the same answers, so an error here must not end them.
-      LOG.debug("The cluster was not measured", { reason: messageOf(error) });
-    }
-  }
-}
-
-/** Throws on a node that is starting or was removed: it does not know how the cluster is. */
-function situationOf(health: Health): Situation {
-  const { ha, monitor, node: { machine } } = health;
-  ha.node.requireMember();
-  const { archive } = machine.get(ARCHIVE);
-  const backupJob = archive && activeBackupJob(archive);
-  return {
-    nowMs: Date.now(),
-    cluster: clusterToJson(health.ha),
-    ...monitor.measurements(),
-    changes: historyToJson(ha).history.toReversed(),
-    candidates: countFailoverCandidates(ha),
-    jobs: machine.get(SCHEDULE).map(jobToJson),
-    backupJob: backupJob ? backupJobToJson(backupJob) : null,
-  };
-}
-
 function vitalsToJson(
-  vitals: MemberVitals | undefined,
+  { disks = [], server, router }: Partial<Vitals> = {},
 ): Omit<MemberVitalsJson, "id" | "version" | "answers"> {
-  const { facts, load, router } = vitals ?? {};
   const sessions = Map.groupBy(router?.sessions ?? [], ({ port }) => port);
   return {
-    sessions: load?.sessions ?? null,
-    connection_limit: facts?.database?.connectionLimit ?? null,
-    disks: (facts?.disks ?? []).flatMap(({ path, usage }) =>
+    sessions: server?.sessions ?? null,
+    connection_limit: server?.connectionLimit ?? null,
+    disks: disks.flatMap(({ path, usage }) =>
       usage
         ? [{ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes }]
         : []
@@ -154,110 +92,114 @@ function vitalsToJson(
   };
 }
 
+/** Throws on a node that is starting or was removed: it does not know how the cluster is. */
 function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
-  const { node: { machine }, monitor } = health;
-  const situation = situationOf(health);
-  const { cluster, vitals, nowMs } = situation;
-  const troubles = monitor.troubles(situation);
+  const { node, ha, monitor } = health;
+  node.requireMember();
+  const cluster = health.cluster();
+  const change = ha.state().history.at(-1);
   return {
-    node: health.node.id,
-    at_ms: nowMs,
-    summary: summarizeCluster(cluster, troubles),
-    troubles,
+    node: node.id,
+    at_ms: Date.now(),
+    summary: summarizeCluster(cluster),
     cluster,
     members: cluster.members.map((member) => ({
       id: member.id,
-      version: machine.get(MEMBER_TABLE).get(member.id)?.version ?? "",
+      version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
       answers: !isMemberSilent(member),
-      ...vitalsToJson(vitals.get(member.id)),
+      ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
-    origins: health.node.memberOrigins(),
-    change: situation.changes.at(-1) ?? null,
-    sample: monitor.samples().at(-1) ?? null,
+    origins: node.memberOrigins(),
+    change: change ? historyRecordToJson(change) : null,
+    sample: monitor.samples.at(-1) ?? null,
   };
 }
 
-/** Tells all streams when the overview may have changed. It has timers only while somebody listens. */
-function watchForNews(
-  { journal, signal }: Pick<LocalNode, "journal" | "signal">,
-  tell: () => void,
-): () => void {
-  const clock = systemClock();
-  let gathering: Timer | null = null;
-  const ticking = every(clock, REFRESH_MS, tell);
-  const unsubscribe = journal.onEvent(() => {
-    gathering ??= clock.after(GATHER_MS, () => {
-      gathering = null;
-      tell();
-    });
-  });
-  signal.addEventListener("abort", tell);
-  return () => {
-    ticking.cancel();
-    gathering?.cancel();
-    unsubscribe();
-    signal.removeEventListener("abort", tell);
-  };
-}
+/** Streams of overviews. All share each line, so a hundred pages cost one rendering. A slow client skips lines. */
+export class OverviewStreams {
+  readonly #listeners = new Set<() => void>();
+  readonly #lines = new Map<Right, Uint8Array>();
+  #stopWatching = (): void => {};
 
-/**
- * Returns the function that starts a stream of overviews. All streams share each line, so a hundred pages cost one
- * rendering. A slow client skips lines.
- */
-export function createOverviewStreams(
-  node: Pick<LocalNode, "journal" | "signal">,
-  render: () => object,
-): (right: Right, signal: AbortSignal) => RouteResponse {
-  const listeners = new Set<() => void>();
-  const lines = new Map<Right, Uint8Array>();
-  let stopWatching = (): void => {};
-  const lineFor = (right: Right): Uint8Array => {
-    const line = lines.get(right) ??
-      new TextEncoder().encode(`${JSON.stringify({ right, ...render() })}\n`);
-    lines.set(right, line);
-    return line;
-  };
-  // The client's next call gets the error.
-  const lineOrNull = (right: Right): Uint8Array | null => {
-    try {
-      return lineFor(right);
-    } catch {
-      return null;
-    }
-  };
-  const tell = (): void => {
-    lines.clear();
-    for (const listener of [...listeners]) listener();
-  };
-  return (right, signal) => {
+  constructor(
+    private readonly node: Pick<LocalNode, "journal" | "signal">,
+    private readonly render: () => object,
+  ) {}
+
+  follow(right: Right, signal: AbortSignal): RouteResponse {
+    const listeners = this.#listeners;
     if (listeners.size >= MAX_OVERVIEW_STREAMS) {
       const detail =
         `${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`;
       throw new Problem("busy", detail, { headers: { "retry-after": "1" } });
     }
-    if (listeners.size === 0) lines.clear();
+    if (listeners.size === 0) this.#lines.clear();
     const endMs = performance.now() + STREAM_LIFE_MS;
-    let sent = lineFor(right);
+    let sent = this.#line(right);
     const stream = followStream<Uint8Array>({
       signal,
       first: sent,
       keepAlive: () => null,
       next: (end) => {
-        const isOver = node.signal.aborted || performance.now() > endMs;
-        const line = isOver ? null : lineOrNull(right);
-        if (line === null) end();
-        return line === null || line === sent ? [] : [sent = line];
+        try {
+          if (!this.node.signal.aborted && performance.now() <= endMs) {
+            const line = this.#line(right);
+            return line === sent ? [] : [sent = line];
+          }
+        } catch {
+          // The client's next call gets the error.
+        }
+        end();
+        return [];
       },
       subscribe: ({ changed }) => {
-        if (listeners.size === 0) stopWatching = watchForNews(node, tell);
+        if (listeners.size === 0) this.#watch();
         listeners.add(changed);
         return () => {
           listeners.delete(changed);
-          if (listeners.size === 0) stopWatching();
+          if (listeners.size === 0) this.#stopWatching();
         };
       },
     });
-    const contentType = "application/x-ndjson";
-    return { status: 200, contentType, text: "", stream };
-  };
+    return {
+      status: 200,
+      contentType: "application/x-ndjson",
+      text: "",
+      stream,
+    };
+  }
+
+  #line(right: Right): Uint8Array {
+    const line = this.#lines.get(right) ??
+      new TextEncoder().encode(
+        `${JSON.stringify({ right, ...this.render() })}\n`,
+      );
+    this.#lines.set(right, line);
+    return line;
+  }
+
+  /** Tells all streams when the overview may have changed. There are timers only while somebody listens. */
+  #watch(): void {
+    const { journal, signal } = this.node;
+    const tell = (): void => {
+      this.#lines.clear();
+      for (const listener of [...this.#listeners]) listener();
+    };
+    const clock = systemClock();
+    let gathering: Timer | null = null;
+    const ticking = every(clock, REFRESH_MS, tell);
+    const unsubscribe = journal.onEvent(() => {
+      gathering ??= clock.after(GATHER_MS, () => {
+        gathering = null;
+        tell();
+      });
+    });
+    signal.addEventListener("abort", tell);
+    this.#stopWatching = () => {
+      ticking.cancel();
+      gathering?.cancel();
+      unsubscribe();
+      signal.removeEventListener("abort", tell);
+    };
+  }
 }

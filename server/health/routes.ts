@@ -1,16 +1,14 @@
 import * as v from "valibot";
 import { shareResult } from "../../base/mod.ts";
-import { newestConfig } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { isPostgresRunning } from "../ha/agent_reports.ts";
-import type { Ha } from "../ha/ha.ts";
+import { type Ha, serverLogOf } from "../ha/ha.ts";
 import {
   explainToJson,
   historyToJson,
   primaryToJson,
   whyPrimaryRefusesLogins,
 } from "../ha/responses.ts";
-import type { ClusterJson } from "../ha/schemas.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -39,13 +37,24 @@ import {
 } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MAX_AUDIT_ENTRIES } from "../platform/observe/audit.ts";
-import type { GatheredAnswers } from "../platform/peers/question.ts";
+import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
 import { backendKeysOf } from "../router/loop/messages.ts";
-import type { CatalogChange } from "./catalog.ts";
-import { diagnoseCluster } from "./doctor.ts";
-import type { ClusterFacts, MemberFacts } from "./facts.ts";
+import {
+  type CatalogChange,
+  changeCatalog,
+  queryDatabases,
+  queryUsers,
+} from "./catalog.ts";
+import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";
-import { redactConfig, redactDeeply, redactServerLog } from "./logs.ts";
+import {
+  type LogPageRequest,
+  pageOfAgentLog,
+  readServerLogPage,
+  redactConfig,
+  redactDeeply,
+  redactServerLog,
+} from "./logs.ts";
 import {
   AUDIT_RESPONSE,
   BUG_REPORT_RESPONSE,
@@ -57,13 +66,24 @@ import {
   MAX_LOG_PAGE_LINES,
   SESSIONS_RESPONSE,
   SIGNAL_RESPONSE,
+  type SignalJson,
   SLOTS_RESPONSE,
   USERS_RESPONSE,
 } from "./schemas.ts";
-import { clusterToJson } from "./status.ts";
+import {
+  querySessions,
+  signalSession,
+  type SignalTarget,
+  watchForCancelledWait,
+} from "./sessions.ts";
+import { showRoute } from "./status.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
+
+/** Shorter than the default timeout of `ctl`. */
+const SIGNAL = { timeoutMs: 9000, isChange: true };
+const CATALOG_CHANGE = { timeoutMs: 50_000, isChange: true };
 
 const NO_LOGINS =
   "No client can log in to PostgreSQL; pgraft ctl status says why";
@@ -85,14 +105,15 @@ export function healthRoutes(
   health: Health,
 ): Route[] {
   return [
-    ...["/livez", "/liveness"].map((path): Route => ({
-      method: "GET",
-      path,
-      access: "open",
-      summary: "Whether the process is alive",
-      answers: jsonAnswers(LIVE_RESPONSE),
-      handle: () => respondWith(LIVE_RESPONSE, { live: true }),
-    })),
+    ...["/livez", "/liveness"].map((path) =>
+      showRoute(
+        path,
+        "open",
+        "Whether the process is alive",
+        LIVE_RESPONSE,
+        () => ({ live: true }),
+      )
+    ),
     {
       method: "GET",
       path: "/readyz",
@@ -113,24 +134,30 @@ export function healthRoutes(
         ),
       },
       answers: jsonAnswers(HEALTH_RESPONSE, [200, 503]),
-      handle: ({ query }) => etcdHealth(health, query.exclude),
+      handle: ({ query }) => {
+        const reason = unhealthyReason(health.ha, query.exclude) ?? "";
+        return respondWith(HEALTH_RESPONSE, {
+          health: reason ? "false" : "true",
+          reason,
+        }, reason ? 503 : 200);
+      },
     }),
     ...doctorRoutes(health),
     ...inspectRoutes(health),
-    ...catalogRoutes(health),
+    ...catalogRoutes(health.ha),
   ];
 }
 
-function ready(health: Health): RouteResponse {
+function ready({ node, ha, routing }: Health): RouteResponse {
   // A load balancer would otherwise send no readers to the standby that this node offers them.
-  const offersStandby = !health.node.signal.aborted &&
-    health.routing.attached?.source.routes().table.lastResort;
-  if (offersStandby) return respondWith(READY_RESPONSE, { ready: true });
-  const reason = notReadyReason(health.node) ?? postgresNotReadyReason(
-    health.node.kind === "witness"
-      ? null
-      : health.ha.reports.report(health.node.id) ?? "not started",
-  );
+  const offersStandby = !node.signal.aborted &&
+    routing.attached?.source.routes().table.lastResort;
+  const report = node.kind === "witness"
+    ? null
+    : ha.reports.report(node.id) ?? "not started";
+  const reason = offersStandby
+    ? null
+    : notReadyReason(node) ?? postgresNotReadyReason(report);
   return reason === null
     ? respondWith(READY_RESPONSE, { ready: true })
     : respondWith(READY_RESPONSE, { ready: false, reason }, 503);
@@ -196,37 +223,84 @@ export function unhealthyReason(
     : "PostgreSQL does not run; pgraft ctl status says more";
 }
 
-function etcdHealth(health: Health, exclude: string): RouteResponse {
-  const reason = unhealthyReason(health.ha, exclude);
-  return reason === null
-    ? respondWith(HEALTH_RESPONSE, { health: "true", reason: "" })
-    : respondWith(HEALTH_RESPONSE, { health: "false", reason }, 503);
-}
-
-/** The routes that examine the whole cluster. Neither needs a majority. */
+/** The routes that examine the whole cluster, and read its logs. None needs a majority. */
 function doctorRoutes(health: Health): Route[] {
-  return [
-    defineRoute({
-      method: "GET",
-      path: "/v1/doctor",
-      access: "administer",
-      summary: "Check all members for what will cause trouble later",
-      answers: jsonAnswers(DOCTOR_RESPONSE),
-      handle: async () => {
-        const cluster = clusterToJson(health.ha);
-        const facts = await health.questions.facts.askEach(
-          cluster.members,
-          null,
-        );
-        const risks = await health.routing.askMoveRisks().catch(() =>
-          undefined
-        );
-        return respondWith(
-          DOCTOR_RESPONSE,
-          diagnoseCluster({ ...factsOf(health.ha, cluster, facts), risks }),
-        );
+  const { node } = health;
+  const run = Date.now().toString(36);
+  const examination = new Question(
+    node,
+    "facts",
+    (_input: null) => health.meter.examine(),
+  );
+  const agentLog = new Question(
+    node,
+    "agent_log",
+    (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), run, page),
+  );
+  const serverLog = new Question(
+    node,
+    "postgresql_log",
+    (page: LogPageRequest) => {
+      health.ha.requireInstance();
+      return readServerLogPage(serverLogOf(node.config), page);
+    },
+  );
+
+  async function gatherReport(
+    lines: number,
+  ): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
+    const ha = node.hasJoined ? health.ha : null;
+    // A node that has not joined reports on itself.
+    const cluster = ha && health.cluster();
+    const members = cluster?.members ?? [node];
+    const tail = { lines, after: "" };
+    const [facts, agents, servers] = await Promise.all([
+      examination.askEach(members, null),
+      agentLog.askEach(members, tail),
+      serverLog.askEach(
+        members.filter(({ kind }) => kind === "data"),
+        tail,
+      ),
+    ]);
+    const configs = ha?.state().configs.map(redactConfig) ?? [];
+    const missing = [facts, agents, servers].flatMap((one) => one.missing);
+    return redactDeeply({
+      created_at: new Date().toISOString(),
+      created_by: node.name,
+      version: node.version,
+      missing: [
+        ...cluster ? [] : [node.waitingFor ?? "The node has not joined yet"],
+        ...new Set(missing.map(({ why }) => why)),
+      ],
+      parts: {
+        doctor: cluster && health.diagnose(facts),
+        cluster,
+        raft: ha && node.raft.status(),
+        explain: ha && explainToJson(ha),
+        ...ha && historyToJson(ha),
+        configurations: configs.map(({ shown }) => shown),
+        members: byMember(facts, (all) => all),
+        agent_logs: byMember(agents, ({ lines }) => lines),
+        postgresql_logs: byMember(
+          servers,
+          ({ lines }) => redactServerLog(lines),
+        ),
       },
-    }),
+    }, [health.members.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
+  }
+
+  return [
+    showRoute(
+      "/v1/doctor",
+      "administer",
+      "Check all members for what will cause trouble later",
+      DOCTOR_RESPONSE,
+      async () =>
+        health.diagnose(
+          await examination.askEach(node.members(), null),
+          await health.routing.askMoveRisks().catch(() => undefined),
+        ),
+    ),
     defineRoute({
       method: "GET",
       path: "/v1/report",
@@ -243,24 +317,30 @@ function doctorRoutes(health: Health): Route[] {
       handle: async ({ query }) =>
         respondWith(
           BUG_REPORT_RESPONSE,
-          await gatherReport(health, query.lines),
+          await gatherReport(query.lines),
+        ),
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/v1/nodes/:id/logs",
+      access: "administer",
+      summary: "The log of a member's agent or PostgreSQL",
+      params: { id: MEMBER_ID_PARAMETER },
+      query: {
+        postgresql: booleanParameter("PostgreSQL's log instead of the agent's"),
+        lines: optionalIntegerParameter(DEFAULT_LINES, "The most lines", {
+          max: MAX_LOG_PAGE_LINES,
+        }),
+        after: stringParameter("A cursor; without one, the last lines"),
+      },
+      answers: jsonAnswers(LOG_PAGE_RESPONSE),
+      handle: async ({ params: { id }, query: { postgresql, ...request } }) =>
+        respondWith(
+          LOG_PAGE_RESPONSE,
+          await (postgresql ? serverLog : agentLog).ask(id, request),
         ),
     }),
   ];
-}
-
-function factsOf(
-  ha: Ha,
-  cluster: ClusterJson,
-  { answers, missing }: GatheredAnswers<MemberFacts>,
-): ClusterFacts {
-  const hba = newestConfig(ha.state())?.hba ?? null;
-  const members = answers.map(({ member_id, member, answer }) => ({
-    id: member_id,
-    name: member,
-    ...answer,
-  }));
-  return { cluster, hba, members, missing };
 }
 
 function byMember<T>(
@@ -272,138 +352,34 @@ function byMember<T>(
   );
 }
 
-async function gatherReport(
-  health: Health,
-  lines: number,
-): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
-  const ha = health.node.hasJoined ? health.ha : null;
-  // A node that has not joined reports on itself.
-  const cluster = ha && clusterToJson(ha);
-  const members = cluster?.members ?? [health.node];
-  const tail = { lines, after: "" };
-  const [facts, agents, servers] = await Promise.all([
-    health.questions.facts.askEach(members, null),
-    health.questions.agentLog.askEach(members, tail),
-    health.questions.serverLog.askEach(
-      members.filter(({ kind }) => kind === "data"),
-      tail,
-    ),
-  ]);
-  const configs = ha?.state().configs.map(redactConfig) ?? [];
-  const missing = [facts, agents, servers].flatMap((one) => one.missing);
-  return redactDeeply({
-    created_at: new Date().toISOString(),
-    created_by: health.node.name,
-    version: health.node.version,
-    missing: [
-      ...cluster
-        ? []
-        : [health.node.waitingFor ?? "The node has not joined yet"],
-      ...new Set(missing.map(({ why }) => why)),
-    ],
-    parts: {
-      doctor: cluster && diagnoseCluster(factsOf(health.ha, cluster, facts)),
-      cluster,
-      raft: ha && health.node.raft.status(),
-      explain: ha && explainToJson(ha),
-      ...ha && historyToJson(ha),
-      configurations: configs.map(({ shown }) => shown),
-      members: byMember(facts, (all) => all),
-      agent_logs: byMember(agents, ({ lines }) => lines),
-      postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
-    },
-  }, [health.members.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
-}
-
 const TARGET = jsonBody(v.strictObject({
   pid: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_PID)),
   start: v.pipe(v.string(), v.maxLength(MAX_START_CHARS)),
 }));
 
-/** The routes for the logs, sessions and slots of any member. */
-function inspectRoutes(health: Health): Route[] {
-  return [
-    logsRoute(health),
-    slotsRoute(health),
-    sessionsRoute(health),
-    auditRoute(health),
-    signalRoute(
-      health,
-      "cancel",
-      "Cancel the statement with this PID and statement_start, unless it waits for standbys",
-    ),
-    signalRoute(
-      health,
-      "terminate",
-      "End the session with this PID and session_start",
-    ),
-  ];
-}
-
-function chosenMembers(
-  health: Health,
-  node: number | null,
-): ReturnType<LocalNode["members"]> {
-  const chosen = health.node.members().filter(({ id, kind }) =>
-    node === null ? kind === "data" : id === node
+/** The routes for the slots, sessions and audit log of any member. */
+function inspectRoutes({ node, ha, routing }: Health): Route[] {
+  const ownSlots = new Question(
+    node,
+    "slots",
+    (_input: null) => ha.inspect(querySlots),
   );
-  if (node === null || chosen.length > 0) return chosen;
-  throw new Problem("not_found", `Node ${node} is not a member`);
-}
-
-function logsRoute(health: Health): Route {
-  return defineRoute({
-    method: "GET",
-    path: "/v1/nodes/:id/logs",
-    access: "administer",
-    summary: "The log of a member's agent or PostgreSQL",
-    params: { id: MEMBER_ID_PARAMETER },
-    query: {
-      postgresql: booleanParameter("PostgreSQL's log instead of the agent's"),
-      lines: optionalIntegerParameter(DEFAULT_LINES, "The most lines", {
-        max: MAX_LOG_PAGE_LINES,
-      }),
-      after: stringParameter("A cursor; without one, the last lines"),
-    },
-    answers: jsonAnswers(LOG_PAGE_RESPONSE),
-    handle: async ({ params: { id }, query: { postgresql, ...request } }) => {
-      const log = postgresql ? "serverLog" : "agentLog";
-      return respondWith(
-        LOG_PAGE_RESPONSE,
-        await health.questions[log].ask(id, request),
-      );
-    },
-  });
-}
-
-function slotsRoute(health: Health): Route {
-  return defineRoute({
-    method: "GET",
-    path: "/v1/slots",
-    access: "read",
-    summary: "The members' replication slots",
-    query: { node: NODE },
-    answers: jsonAnswers(SLOTS_RESPONSE),
-    handle: async ({ query: { node } }) => {
-      const { answers, missing } = await health.questions.slots.askEach(
-        chosenMembers(health, node),
-        null,
-      );
-      const slots = answers.flatMap(({ answer, ...member }) =>
-        answer.map((slot) => ({ ...member, ...slot }))
-      );
-      return respondWith(SLOTS_RESPONSE, { slots, missing });
-    },
-  });
-}
-
-function sessionsRoute(health: Health): Route {
+  const ownSessions = new Question(
+    node,
+    "sessions",
+    (pid: number | null) => ha.inspect((query) => querySessions(query, pid)),
+  );
+  const ownAudit = new Question(
+    node,
+    "audit",
+    (limit: number) => node.audit.changes().slice(-limit),
+  );
   const gather = async (
-    node: number | null,
+    only: number | null,
     pid: number | null,
   ): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
-    const { answers, missing } = await health.questions.sessions.askEach(
-      chosenMembers(health, node),
+    const { answers, missing } = await ownSessions.askEach(
+      chosenMembers(node, only),
       pid,
     );
     const listed = answers.flatMap(({ answer, ...member }) =>
@@ -415,7 +391,7 @@ function sessionsRoute(health: Health): Route {
         }),
       }))
     );
-    const { clients } = await health.routing.askRouters({
+    const { clients } = await routing.askRouters({
       kind: "clients",
       backends: listed.flatMap(({ keys }) => keys),
     });
@@ -434,75 +410,127 @@ function sessionsRoute(health: Health): Route {
     };
   };
   const gatherShared = shareResult(async () => await gather(null, null), {
-    nowMs: () => health.node.clock.nowMs(),
+    nowMs: () => node.clock.nowMs(),
     forMs: SHARED_SESSIONS_MS,
   });
-  return defineRoute({
-    method: "GET",
-    path: "/v1/sessions",
-    access: "read",
-    summary: "The members' sessions; only administrators see the statements",
-    query: {
-      node: NODE,
-      pid: optionalIntegerParameter(null, "Only this session", {
-        max: MAX_PID,
-      }),
-      shared: booleanParameter(
-        "Accept the answer that another caller got a moment ago; only without node and pid",
-      ),
-    },
-    answers: jsonAnswers(SESSIONS_RESPONSE),
-    handle: async ({ query: { node, pid, shared } }, { identity }) => {
-      const found = shared && node === null && pid === null
-        ? await gatherShared()
-        : await gather(node, pid);
-      const hidden = hasRight(identity, "administer")
-        ? {}
-        : { statement: null };
-      return respondWith(SESSIONS_RESPONSE, {
-        ...found,
-        sessions: found.sessions.map((one) => ({ ...one, ...hidden })),
-      });
-    },
-  });
+  return [
+    defineRoute({
+      method: "GET",
+      path: "/v1/slots",
+      access: "read",
+      summary: "The members' replication slots",
+      query: { node: NODE },
+      answers: jsonAnswers(SLOTS_RESPONSE),
+      handle: async ({ query: { node: only } }) => {
+        const { answers, missing } = await ownSlots.askEach(
+          chosenMembers(node, only),
+          null,
+        );
+        const slots = answers.flatMap(({ answer, ...member }) =>
+          answer.map((slot) => ({ ...member, ...slot }))
+        );
+        return respondWith(SLOTS_RESPONSE, { slots, missing });
+      },
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/v1/sessions",
+      access: "read",
+      summary: "The members' sessions; only administrators see the statements",
+      query: {
+        node: NODE,
+        pid: optionalIntegerParameter(null, "Only this session", {
+          max: MAX_PID,
+        }),
+        shared: booleanParameter(
+          "Accept the answer that another caller got a moment ago; only without node and pid",
+        ),
+      },
+      answers: jsonAnswers(SESSIONS_RESPONSE),
+      handle: async ({ query: { node, pid, shared } }, { identity }) => {
+        const found = shared && node === null && pid === null
+          ? await gatherShared()
+          : await gather(node, pid);
+        const hidden = hasRight(identity, "administer")
+          ? {}
+          : { statement: null };
+        return respondWith(SESSIONS_RESPONSE, {
+          ...found,
+          sessions: found.sessions.map((one) => ({ ...one, ...hidden })),
+        });
+      },
+    }),
+    defineRoute({
+      method: "GET",
+      path: "/v1/audit",
+      access: "administer",
+      summary: "Who did what, from the audit logs of all members",
+      query: {
+        limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", {
+          min: 1,
+          max: MAX_AUDIT_ENTRIES,
+        }),
+      },
+      answers: jsonAnswers(AUDIT_RESPONSE),
+      handle: async ({ query: { limit } }) => {
+        const { answers, missing } = await ownAudit.askEach(
+          node.members(),
+          limit,
+        );
+        const calls = answers.flatMap(({ answer, ...member }) =>
+          answer.map(({ atMs, summary, ...call }) => ({
+            ...member,
+            ...call,
+            at_ms: atMs,
+            request: summary,
+          }))
+        ).sort((a, b) => b.at_ms - a.at_ms).slice(0, limit);
+        return respondWith(AUDIT_RESPONSE, { calls, missing });
+      },
+    }),
+    signalRoute(
+      ha,
+      "cancel",
+      "Cancel the statement with this PID and statement_start, unless it waits for standbys",
+    ),
+    signalRoute(
+      ha,
+      "terminate",
+      "End the session with this PID and session_start",
+    ),
+  ];
 }
 
-function auditRoute(health: Health): Route {
-  return defineRoute({
-    method: "GET",
-    path: "/v1/audit",
-    access: "administer",
-    summary: "Who did what, from the audit logs of all members",
-    query: {
-      limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", {
-        min: 1,
-        max: MAX_AUDIT_ENTRIES,
-      }),
-    },
-    answers: jsonAnswers(AUDIT_RESPONSE),
-    handle: async ({ query: { limit } }) => {
-      const { answers, missing } = await health.questions.audit.askEach(
-        health.node.members(),
-        limit,
-      );
-      const calls = answers.flatMap(({ answer, ...member }) =>
-        answer.map(({ atMs, summary, ...call }) => ({
-          ...member,
-          ...call,
-          at_ms: atMs,
-          request: summary,
-        }))
-      ).sort((a, b) => b.at_ms - a.at_ms).slice(0, limit);
-      return respondWith(AUDIT_RESPONSE, { calls, missing });
-    },
-  });
+function chosenMembers(
+  node: LocalNode,
+  only: number | null,
+): ReturnType<LocalNode["members"]> {
+  const chosen = node.members().filter(({ id, kind }) =>
+    only === null ? kind === "data" : id === only
+  );
+  if (only === null || chosen.length > 0) return chosen;
+  throw new Problem("not_found", `Node ${only} is not a member`);
 }
 
 function signalRoute(
-  health: Health,
+  ha: Ha,
   kind: "cancel" | "terminate",
   summary: string,
 ): Route {
+  const { node } = ha;
+  const question = new Question(
+    node,
+    kind,
+    (target: SignalTarget) =>
+      ha.inspect((query) => {
+        const send = (): Promise<SignalJson> =>
+          signalSession(query, node.clock, kind, target);
+        return kind === "cancel"
+          ? watchForCancelledWait(serverLogOf(node.config), send)
+          : send();
+      }),
+    SIGNAL,
+  );
   return defineRoute({
     method: "POST",
     path: `/v1/nodes/:id/${kind}`,
@@ -515,7 +543,7 @@ function signalRoute(
       requireTimeLeft(end);
       return respondWith(
         SIGNAL_RESPONSE,
-        await health.questions[kind].ask(id, body),
+        await question.ask(id, body),
       );
     },
   });
@@ -531,48 +559,87 @@ const USER_BODY = v.strictObject({
 });
 
 /** The routes for PostgreSQL's users and databases. Any node passes them on to the primary. */
-function catalogRoutes(health: Health): Route[] {
-  const read = { method: "GET", access: "administer" } as const;
+function catalogRoutes(ha: Ha): Route[] {
+  const { node } = ha;
+  const { superuser } = node.config.postgresql;
+  const users = new Question(
+    node,
+    "users",
+    (_input: null) => ha.inspect(queryUsers),
+  );
+  const databases = new Question(
+    node,
+    "databases",
+    (_input: null) => ha.inspect(queryDatabases),
+  );
+  const catalog = new Question(
+    node,
+    "change_catalog",
+    (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
+    CATALOG_CHANGE,
+  );
+
+  async function primaryId(call: RouteCall): Promise<number> {
+    const primary = primaryToJson(await ha.confirmedFor(call));
+    if (primary) return primary.id;
+    throw new Problem(
+      "conflict",
+      "No primary is open; pgraft ctl explain says why",
+    );
+  }
+
+  async function change(
+    call: RouteCall,
+    wanted: CatalogChange,
+  ): Promise<RouteResponse> {
+    const why = whyInvalid(wanted);
+    if (why !== null) throw new Problem("bad_request", why);
+    const id = await primaryId(call);
+    await node.internal.beginCall(call.end);
+    await catalog.ask(id, wanted);
+    return respondWith(CATALOG_CHANGED_RESPONSE, { name: wanted.name });
+  }
+
   const write = {
     method: "POST",
     access: "administer",
     answers: jsonAnswers(CATALOG_CHANGED_RESPONSE),
   } as const;
   return [
-    {
-      ...read,
-      path: "/v1/users",
-      summary: "List PostgreSQL's users",
-      answers: jsonAnswers(USERS_RESPONSE),
-      handle: async (call) =>
-        respondWith(USERS_RESPONSE, {
-          users: await health.questions.users.ask(
-            await primaryId(health, call),
-            null,
-          ),
-        }),
-    },
-    {
-      ...read,
-      path: "/v1/databases",
-      summary: "List the databases",
-      answers: jsonAnswers(DATABASES_RESPONSE),
-      handle: (call) => listDatabases(health, call),
-    },
-    {
-      ...read,
-      path: "/v1/local-login",
-      summary: "Where this node's PostgreSQL has its socket",
-      answers: jsonAnswers(LOCAL_LOGIN_RESPONSE),
-      handle: () => localLogin(health.ha),
-    },
+    showRoute(
+      "/v1/users",
+      "administer",
+      "List PostgreSQL's users",
+      USERS_RESPONSE,
+      async (call) => ({ users: await users.ask(await primaryId(call), null) }),
+    ),
+    showRoute(
+      "/v1/databases",
+      "administer",
+      "List the databases",
+      DATABASES_RESPONSE,
+      async (call) => ({
+        databases: await databases.ask(await primaryId(call), null),
+      }),
+    ),
+    showRoute(
+      "/v1/local-login",
+      "administer",
+      "Where this node's PostgreSQL has its socket",
+      LOCAL_LOGIN_RESPONSE,
+      () => ({
+        id: node.id,
+        superuser,
+        socket_directory: ha.local?.instance.data.socketDir ?? null,
+      }),
+    ),
     defineRoute({
       ...write,
       path: "/v1/users",
       summary: "Create a user, given a SCRAM verifier",
       body: jsonBody(USER_BODY),
       handle: ({ body }, call) =>
-        change(health, call, { kind: "create_user", ...body }),
+        change(call, { kind: "create_user", ...body }),
     }),
     defineRoute({
       ...write,
@@ -580,7 +647,7 @@ function catalogRoutes(health: Health): Route[] {
       summary: "Set a user's password, given a SCRAM verifier",
       body: jsonBody(PASSWORD_BODY),
       handle: ({ body }, call) =>
-        change(health, call, { kind: "set_password", ...body }),
+        change(call, { kind: "set_password", ...body }),
     }),
     defineRoute({
       ...write,
@@ -588,45 +655,11 @@ function catalogRoutes(health: Health): Route[] {
       summary: "Create a database",
       body: jsonBody(v.strictObject({ name: NAME, owner: v.optional(NAME) })),
       handle: (
-        { body: { name, owner = health.node.config.postgresql.superuser } },
+        { body: { name, owner = superuser } },
         call,
-      ) => change(health, call, { kind: "create_database", name, owner }),
+      ) => change(call, { kind: "create_database", name, owner }),
     }),
   ];
-}
-
-async function listDatabases(
-  health: Health,
-  call: RouteCall,
-): Promise<RouteResponse> {
-  const databases = await health.questions.databases.ask(
-    await primaryId(health, call),
-    null,
-  );
-  return respondWith(DATABASES_RESPONSE, { databases });
-}
-
-function localLogin(
-  { node: { id, config: { postgresql: { superuser } } }, local }: Ha,
-): RouteResponse {
-  return respondWith(LOCAL_LOGIN_RESPONSE, {
-    id,
-    superuser,
-    socket_directory: local?.instance.data.socketDir ?? null,
-  });
-}
-
-async function primaryId(
-  health: Health,
-  call: RouteCall,
-): Promise<number> {
-  const ha = await health.ha.confirmedFor(call);
-  const primary = primaryToJson(ha);
-  if (primary) return primary.id;
-  throw new Problem(
-    "conflict",
-    "No primary is open; pgraft ctl explain says why",
-  );
 }
 
 function whyInvalid(change: CatalogChange): string | null {
@@ -648,30 +681,13 @@ function whyInvalid(change: CatalogChange): string | null {
     : "verifier: it must be a SCRAM-SHA-256 verifier, not the password itself";
 }
 
-async function change(
-  health: Health,
-  call: RouteCall,
-  wanted: CatalogChange,
-): Promise<RouteResponse> {
-  const why = whyInvalid(wanted);
-  if (why !== null) throw new Problem("bad_request", why);
-  const id = await primaryId(health, call);
-  await health.node.internal.beginCall(call.end);
-  await health.questions.changeCatalog.ask(id, wanted);
-  return respondWith(CATALOG_CHANGED_RESPONSE, { name: wanted.name });
-}
-
-function describePostgres(ha: Ha): string {
-  if (ha.node.kind === "witness") return "Witness";
-  const report = ha.reports.report(ha.node.id);
-  return postgresNotReadyReason(report ?? "not started") ??
-    (report?.primary ? "Primary, open" : "Standby, streaming");
-}
-
 /** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
-export function serviceStatus(ha: Ha): string {
-  const reason = notReadyReason(ha.node);
-  if (reason !== null) return reason;
-  const { leaderId } = ha.node.raft.leadership();
-  return `${describePostgres(ha)}; the Raft leader is node ${leaderId}`;
+export function serviceStatus({ node, reports }: Ha): string {
+  const report = reports.report(node.id);
+  const postgres = node.kind === "witness"
+    ? "Witness"
+    : postgresNotReadyReason(report ?? "not started") ??
+      (report?.primary ? "Primary, open" : "Standby, streaming");
+  return notReadyReason(node) ??
+    `${postgres}; the Raft leader is node ${node.raft.leadership().leaderId}`;
 }

@@ -1,5 +1,9 @@
 import * as v from "valibot";
-import { CLUSTER_RESPONSE, HISTORY_RECORD_SCHEMA } from "../ha/schemas.ts";
+import {
+  CLUSTER_RESPONSE,
+  FINDING_SCHEMA,
+  HISTORY_RECORD_SCHEMA,
+} from "../ha/schemas.ts";
 import {
   described,
   type JsonOf,
@@ -106,18 +110,6 @@ export const SLOTS_RESPONSE = responseSchema("The replication slots", {
   missing: MISSING,
 });
 
-const DIAGNOSIS = v.object({
-  severity: v.picklist(["warning", "problem"]),
-  member: described(v.nullable(v.string()), "Null for the whole cluster"),
-  text: v.string(),
-  command: described(
-    v.string(),
-    "What mends it, or finds its cause. Words in capitals are to be filled in",
-  ),
-});
-/** One finding of the doctor. */
-export type DiagnosisJson = JsonOf<typeof DIAGNOSIS>;
-
 export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
   checks: v.array(v.object({
     name: v.string(),
@@ -125,7 +117,7 @@ export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
       v.picklist(["ok", "incomplete", "warning", "problem"]),
       "Incomplete: nothing was found, but not every member could be checked",
     ),
-    findings: v.array(DIAGNOSIS),
+    findings: v.array(FINDING_SCHEMA),
   })),
 });
 /** The doctor's checks. */
@@ -185,24 +177,6 @@ export const CHARTS_RESPONSE = responseSchema(
   { samples: described(v.array(SAMPLE), "Oldest first") },
 );
 
-const TROUBLE = v.object({
-  kind: v.string(),
-  severity: described(
-    v.picklist(["problem", "warning", "notice"]),
-    "A notice asks for nothing",
-  ),
-  member_id: described(v.nullable(UINT), "Null for the whole cluster"),
-  title: described(v.string(), 'It can follow the words "Writable, but"'),
-  text: v.string(),
-  command: described(v.string(), "What mends it, or finds its cause"),
-  since_ms: described(
-    v.number(),
-    "When it began; if that is unknown, when this node first saw it",
-  ),
-});
-/** Something that is wrong, or worth knowing. */
-export type TroubleJson = JsonOf<typeof TROUBLE>;
-
 const MEMBER = v.object({
   id: UINT,
   version: described(v.string(), "Of pgraft"),
@@ -241,7 +215,6 @@ export const OVERVIEW_RESPONSE = responseSchema(
       text: v.string(),
       detail: v.string(),
     }),
-    troubles: described(v.array(TROUBLE), "The worst first"),
     cluster: v.object(CLUSTER_RESPONSE.entries),
     members: v.array(MEMBER),
     origins: described(

@@ -24,7 +24,7 @@ type LocalSession =
   & { readonly client_port: number | null };
 
 /** The sessions of this node's PostgreSQL. */
-export interface LocalSessions {
+interface LocalSessions {
   readonly sessions: readonly LocalSession[];
   /** Includes those beyond the limit of the list. */
   readonly total: number;

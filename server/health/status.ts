@@ -26,41 +26,62 @@ import {
   respondWith,
 } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteResponse } from "../platform/http/route.ts";
+import {
+  jsonResponse,
+  type Route,
+  type RouteCall,
+  type RouteResponse,
+} from "../platform/http/route.ts";
 import {
   type JsonOf,
   STATUS_RESPONSE,
   type StatusJson,
 } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 
+/** A route without parameters that answers with one value. */
+export function showRoute<S extends Parameters<typeof jsonAnswers>[0]>(
+  path: string,
+  access: Route["access"],
+  summary: string,
+  schema: S,
+  show: (call: RouteCall) => NoInfer<JsonOf<S> | Promise<JsonOf<S>>>,
+): Route {
+  return {
+    method: "GET",
+    path,
+    access,
+    summary,
+    answers: jsonAnswers(schema),
+    handle: async (call) => jsonResponse(await show(call), 200),
+  };
+}
+
 /** The routes that show this node and its cluster. */
-export function clusterRoutes(ha: Ha): Route[] {
+export function clusterRoutes(ha: Ha, cluster: () => ClusterJson): Route[] {
   return [
-    {
-      method: "GET",
-      path: "/v1/status",
-      access: "read",
-      summary: "This node",
-      answers: jsonAnswers(STATUS_RESPONSE),
-      handle: () => respondWith(STATUS_RESPONSE, statusToJson(ha)),
-    },
-    {
-      method: "GET",
-      path: "/v1/cluster",
-      access: "read",
-      summary: "The cluster as this node sees it",
-      answers: jsonAnswers(CLUSTER_RESPONSE),
-      handle: () => respondWith(CLUSTER_RESPONSE, clusterToJson(ha)),
-    },
-    {
-      method: "GET",
-      path: "/v1/nodes",
-      access: "read",
-      summary: "The members",
-      answers: jsonAnswers(NODES_RESPONSE),
-      handle: () => respondWith(NODES_RESPONSE, nodesToJson(ha)),
-    },
+    showRoute(
+      "/v1/status",
+      "read",
+      "This node",
+      STATUS_RESPONSE,
+      () => statusToJson(ha),
+    ),
+    showRoute(
+      "/v1/cluster",
+      "read",
+      "The cluster as this node sees it",
+      CLUSTER_RESPONSE,
+      cluster,
+    ),
+    showRoute(
+      "/v1/nodes",
+      "read",
+      "The members",
+      NODES_RESPONSE,
+      () => nodesToJson(ha.node),
+    ),
     defineRoute({
       method: "GET",
       path: "/v1/nodes/:id",
@@ -68,7 +89,8 @@ export function clusterRoutes(ha: Ha): Route[] {
       summary: "One member",
       params: { id: MEMBER_ID_PARAMETER },
       answers: jsonAnswers(NODE_RESPONSE),
-      handle: ({ params }) => getNode(ha, params.id),
+      handle: ({ params }) =>
+        respondWith(NODE_RESPONSE, requireNode(ha.node, params.id)),
     }),
     defineRoute({
       method: "GET",
@@ -91,22 +113,22 @@ export function clusterRoutes(ha: Ha): Route[] {
   ];
 }
 
-function statusToJson(ha: Ha): StatusJson {
-  const { stage, hasJoined } = ha.node;
+function statusToJson({ node, local }: Ha): StatusJson {
+  const { id, incarnation, name, version } = node;
   return {
-    id: ha.node.id,
-    incarnation: ha.node.incarnation,
-    name: ha.node.name,
-    version: ha.node.version,
-    cluster: ha.node.clusterName,
-    state: stage,
-    waiting_for: ha.node.waitingFor,
-    uptime_ms: Math.round(ha.node.uptimeMs),
-    disk_full: ha.node.isDiskFull,
-    raft_address: ha.node.raftAddress,
-    api: ha.node.apiAddress,
-    server_log: ha.local && serverLogOf(ha.node.config),
-    raft: hasJoined ? raftToJson(ha.node.raft.status()) : null,
+    id,
+    incarnation,
+    name,
+    version,
+    cluster: node.clusterName,
+    state: node.stage,
+    waiting_for: node.waitingFor,
+    uptime_ms: Math.round(node.uptimeMs),
+    disk_full: node.isDiskFull,
+    raft_address: node.raftAddress,
+    api: node.apiAddress,
+    server_log: local && serverLogOf(node.config),
+    raft: node.hasJoined ? raftToJson(node.raft.status()) : null,
   };
 }
 
@@ -126,10 +148,10 @@ function raftToJson(raft: RaftStatus): StatusJson["raft"] {
   };
 }
 
-/** The cluster as a node sees it, for `/v1/cluster`. */
-export function clusterToJson(
-  ha: Ha,
-): ClusterJson & Required<Pick<ClusterJson, "backup">> {
+/** The cluster as a node sees it, before it is judged. */
+export type ClusterView = Omit<ClusterJson, "findings">;
+
+export function clusterToJson(ha: Ha): ClusterView {
   const raft = ha.node.status();
   const patience = describePatience(ha.state(), Date.now());
   return {
@@ -154,7 +176,7 @@ function checkRestart(
   node: number | null,
 ): RouteResponse {
   const raft = ha.node.status();
-  if (node !== null) findMemberOrThrow(raft, node);
+  if (node !== null) requireNode(ha.node, node);
 
   const why = whyNotRestart(
     ha.state(),
@@ -189,46 +211,32 @@ function memberToJson(
   };
 }
 
-function nodesToJson(ha: Ha): JsonOf<typeof NODES_RESPONSE> {
-  const raft = ha.node.status();
-  return {
-    nodes: raft.members.map((member) => nodeToJson(ha, raft, member)),
-    configuration_index: raft.configurationIndex,
-  };
+function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
+  const { members, leaderId, configurationIndex } = node.status();
+  const nodes = members.map((member) => {
+    const { id, incarnation, role } = member;
+    const { api = "", version = "", protocol = null } =
+      node.state(MEMBER_TABLE).get(id) ?? {};
+    return {
+      id,
+      incarnation,
+      name: node.nameOf(id),
+      role,
+      raft_address: member.address,
+      api,
+      version,
+      protocol,
+      leader: id === leaderId,
+      match_index: member.matchIndex,
+      last_contact_ms: node.lastContactMs(member),
+      active: node.isReachable(member),
+    };
+  });
+  return { nodes, configuration_index: configurationIndex };
 }
 
-function nodeToJson(
-  ha: Ha,
-  raft: RaftStatus,
-  member: MemberStatus,
-): NodeJson {
-  const info = ha.node.state(MEMBER_TABLE).get(member.id);
-  return {
-    id: member.id,
-    incarnation: member.incarnation,
-    name: info?.name ?? `node${member.id}`,
-    role: member.role,
-    raft_address: member.address,
-    api: info?.api ?? "",
-    version: info?.version ?? "",
-    protocol: info?.protocol ?? null,
-    leader: member.id === raft.leaderId,
-    match_index: member.matchIndex,
-    last_contact_ms: ha.node.lastContactMs(member),
-    active: ha.node.isReachable(member),
-  };
-}
-
-function getNode(ha: Ha, id: number): RouteResponse {
-  const raft = ha.node.status();
-  return respondWith(
-    NODE_RESPONSE,
-    nodeToJson(ha, raft, findMemberOrThrow(raft, id)),
-  );
-}
-
-function findMemberOrThrow({ members }: RaftStatus, id: number): MemberStatus {
-  const member = members.find((one) => one.id === id);
-  if (member) return member;
+function requireNode(node: LocalNode, id: number): NodeJson {
+  const found = nodesToJson(node).nodes.find((one) => one.id === id);
+  if (found) return found;
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);
 }

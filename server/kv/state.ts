@@ -204,7 +204,7 @@ export function termAtPosition(
 }
 
 /** The interval between ticks. It is well below the maximum of one tick, so that little time goes uncounted. */
-export const TICK_INTERVAL_MS = 500;
+const TICK_INTERVAL_MS = 500;
 
 /** The dependencies of the lease clock. */
 export interface LeaseClockOptions {

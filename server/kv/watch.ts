@@ -224,7 +224,7 @@ interface KeyWatchOptions<T> extends KvRange {
 }
 
 /** The status of one watcher. */
-export interface WatcherView {
+interface WatcherView {
   readonly id: number;
   /** The number of revisions sent. */
   readonly told: number;

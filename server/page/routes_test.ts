@@ -7,10 +7,7 @@ import {
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
-import {
-  createOverviewStreams,
-  MAX_OVERVIEW_STREAMS,
-} from "../health/overview.ts";
+import { MAX_OVERVIEW_STREAMS, OverviewStreams } from "../health/overview.ts";
 import { AUDIT_RESPONSE } from "../health/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { EventJournal } from "../platform/observe/event_journal.ts";
@@ -71,12 +68,15 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   const journal = new EventJournal();
   const stopping = new AbortController();
   let renderings = 0;
-  const follow = createOverviewStreams(
+  const streams = new OverviewStreams(
     { journal, signal: stopping.signal },
     () => ({ rendering: ++renderings }),
   );
   const open = (): ReadableStreamDefaultReader<Uint8Array> =>
-    present(follow("read", new AbortController().signal).stream, "a stream")
+    present(
+      streams.follow("read", new AbortController().signal).stream,
+      "a stream",
+    )
       .getReader();
   const readers = Array.from({ length: MAX_OVERVIEW_STREAMS }, open);
   assertThrows(open, Problem, "ask another node");

@@ -310,49 +310,39 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
 };
 
 function clusterHealth(context: BridgeContext): string {
-  const { health } = context;
-  const seen = health.check();
+  const { warnings, errors, ...row } = context.health.check();
   return JSON.stringify({
-    overall_status: seen.status,
-    healthy_nodes: seen.healthyNodes,
-    total_nodes: seen.totalNodes,
-    failed_checks: health.failedChecks,
-    warnings_count: seen.warnings.length,
-    errors_count: seen.errors.length,
-    last_check: isoTime(health.lastCheckMs),
-    last_healthy: isoTime(health.lastHealthyMs),
+    ...row,
+    warnings_count: warnings.length,
+    errors_count: errors.length,
     uptime_seconds: uptimeSeconds(context),
   });
+}
+
+/** What `pgraft_get_performance_metrics()` and `pgraft_get_system_stats()` have in common. */
+function usage(context: BridgeContext): object {
+  const { requests, lastAtMs } = context.node.activity.counts();
+  return {
+    total_requests: requests,
+    current_connections: context.counts.connections,
+    max_connections: MAX_CONNECTIONS,
+    last_activity: isoTime(lastAtMs),
+    uptime_seconds: uptimeSeconds(context),
+  };
 }
 
 function performance(context: BridgeContext): string {
-  const counts = context.node.activity.counts();
-  const good = counts.requests - counts.failed;
+  const { requests, failed, heartbeats, elections, appended, committed } =
+    context.node.activity.counts();
   return JSON.stringify({
-    total_requests: counts.requests,
-    successful_requests: good,
-    failed_requests: counts.failed,
-    success_rate: counts.requests === 0 ? 1 : good / counts.requests,
-    current_connections: context.counts.connections,
-    max_connections: MAX_CONNECTIONS,
-    heartbeat_count: counts.heartbeats,
-    election_count: counts.elections,
-    log_entries_appended: counts.appended,
-    log_entries_committed: counts.committed,
-    last_activity: isoTime(counts.lastAtMs),
-    uptime_seconds: uptimeSeconds(context),
-  });
-}
-
-function system(context: BridgeContext): string {
-  const counts = context.node.activity.counts();
-  return JSON.stringify({
-    metrics_initialized: true,
-    total_requests: counts.requests,
-    current_connections: context.counts.connections,
-    max_connections: MAX_CONNECTIONS,
-    last_activity: isoTime(counts.lastAtMs),
-    uptime_seconds: uptimeSeconds(context),
+    ...usage(context),
+    successful_requests: requests - failed,
+    failed_requests: failed,
+    success_rate: requests === 0 ? 1 : (requests - failed) / requests,
+    heartbeat_count: heartbeats,
+    election_count: elections,
+    log_entries_appended: appended,
+    log_entries_committed: committed,
   });
 }
 
@@ -371,13 +361,14 @@ function quorum(context: BridgeContext): string {
 /** The operations for health, metrics, logs and settings. */
 export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
-  pgraft_is_cluster_healthy: ({ health }) => health.check().status === "ok",
+  pgraft_is_cluster_healthy: ({ health }) => health.check().errors.length === 0,
   pgraft_is_healthy: ({ node, ha }) => {
     const trouble = ha.reports.report(node.id)?.trouble ?? null;
     return notReadyReason(node) === null && trouble === null;
   },
   pgraft_get_performance_metrics: performance,
-  pgraft_get_system_stats: system,
+  pgraft_get_system_stats: (context) =>
+    JSON.stringify({ metrics_initialized: true, ...usage(context) }),
   pgraft_get_quorum_status: quorum,
   pgraft_reset_metrics: ({ node: { activity } }) => {
     activity.reset();
@@ -405,18 +396,9 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   settings: ({ settings }) => settings.views(),
 };
 
-function health({ health }: BridgeContext): unknown {
-  const seen = health.check();
-  return [{
-    overall_status: seen.status,
-    healthy_nodes: seen.healthyNodes,
-    total_nodes: seen.totalNodes,
-    failed_checks: health.failedChecks,
-    warnings: seen.warnings.join("; "),
-    errors: seen.errors.join("; "),
-    last_check: isoTime(health.lastCheckMs),
-    last_healthy: isoTime(health.lastHealthyMs),
-  }];
+function health(context: BridgeContext): unknown {
+  const { warnings, errors, ...row } = context.health.check();
+  return [{ ...row, warnings: warnings.join("; "), errors: errors.join("; ") }];
 }
 
 /** The views of the cluster and of this node's role in it. */

@@ -51,14 +51,17 @@ export class SqlServices {
       members: health.members,
       settings,
       hub,
-      health: new HealthMonitor(ha, ({ status, warnings, errors }, isNews) => {
-        // A change of the members does not show in the state that `groupChanged` compares.
-        if (node.hasJoined) settings.groupChanged();
-        const why = [...errors, ...warnings].join("; ");
-        if (settings.live.healthVerbose || (isNews && why !== "")) {
-          LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
-        }
-      }),
+      health: new HealthMonitor(
+        health,
+        ({ overall_status: status, warnings, errors }, isNews) => {
+          // A change of the members does not show in the state that `groupChanged` compares.
+          if (node.hasJoined) settings.groupChanged();
+          const why = [...errors, ...warnings].join("; ");
+          if (settings.live.healthVerbose || (isNews && why !== "")) {
+            LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
+          }
+        },
+      ),
       pending: new Set(),
       counts: {
         puts: 0,

@@ -1,4 +1,4 @@
-/** @import { ChartSampleJson, Markup, OverviewJson, PageView, TroubleJson } from "./types.ts" */
+/** @import { ChartSampleJson, Markup, OverviewJson, PageView, FindingJson } from "./types.ts" */
 import {
   addNodeAction,
   maintenanceAction,
@@ -213,10 +213,10 @@ const URGENCIES = {
 };
 
 /**
- * Where a trouble's command belongs.
+ * Where a finding's command belongs.
  *
  * @param {OverviewJson} overview
- * @param {TroubleJson} trouble
+ * @param {FindingJson} finding
  */
 function placeOf(overview, { command, member_id: id }) {
   const member = byId(overview.cluster.members, id);
@@ -227,18 +227,19 @@ function placeOf(overview, { command, member_id: id }) {
 }
 
 /**
- * The button that mends a trouble, or the link to where it can be seen.
+ * The button that mends a finding, or the link to where it can be seen.
  *
  * @param {OverviewJson} overview
- * @param {TroubleJson} trouble
+ * @param {FindingJson} finding
  * @returns {Markup}
  */
-function helpFor(overview, { kind, member_id: id, since_ms: sinceMs }) {
+function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   const { cluster, change } = overview;
   const member = byId(cluster.members, id);
   /** @type {(href: string, text: string) => Markup} */
   const link = (href, text) => h("a.button", { href }, text);
-  switch (kind) {
+  if (check === "backups") return link("#/backups", "Show the backups");
+  switch (code) {
     case "paused":
       return actionButton("Resume…", pauseAction(false));
     case "restart":
@@ -248,9 +249,6 @@ function helpFor(overview, { kind, member_id: id, since_ms: sinceMs }) {
     case "locks":
     case "connections":
       return link("#/activity", "Show the sessions");
-    case "backup":
-    case "backup_job":
-      return link("#/backups", "Show the backups");
     case "config":
       return link("#/history", "Go back to a version");
     case "failover":
@@ -267,54 +265,55 @@ function helpFor(overview, { kind, member_id: id, since_ms: sinceMs }) {
 
 /**
  * @param {OverviewJson} overview
- * @param {TroubleJson} trouble
+ * @param {FindingJson} finding
  */
-function troubleCard(overview, trouble) {
+function findingCard(overview, finding) {
   const {
-    kind,
+    code,
     severity,
     title,
     text,
     command,
     member_id: id,
     since_ms: sinceMs,
-  } = trouble;
+  } = finding;
   const [time, age] = [
     timeText(sinceMs),
     ageText(nodeNowMs() - sinceMs),
   ];
-  const help = helpFor(overview, trouble);
+  const help = helpFor(overview, finding);
   return h(
-    `li.trouble.${severity}`,
-    { key: `${kind} ${id}`, "data-kind": kind },
+    `li.finding.${severity}`,
+    { key: `${code} ${id}`, "data-code": code },
     tag("h3", capitalized(title)),
     tag(
       "small",
-      kind === "failover"
+      code === "failover"
         ? `At ${time}, ${age} ago`
         : `${URGENCIES[severity]} since ${time}, for ${age}`,
     ),
-    // The doctor's texts may lead over to their command.
+    // A text may lead over to its command.
     tag(
       "p",
       /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text),
     ),
     severity !== "notice" &&
-      [tag("small", `Run ${placeOf(overview, trouble)}:`), commandBox(command)],
+      [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],
     help && tag("div.row", help),
   );
 }
 
 /** @param {OverviewJson} overview */
 function attentionPanel(overview) {
-  const { troubles, cluster } = overview;
+  const { cluster } = overview;
+  const { findings } = cluster;
   const { sync, primary, members } = cluster;
   const standbys = sync?.standbys.map(nodeName).join(", ");
-  const isCalm = troubles.every(({ severity }) => severity === "notice");
+  const isCalm = findings.every(({ severity }) => severity === "notice");
   return panel(
     isCalm ? "Nothing needs you" : "What needs you",
     null,
-    tag("ul.stack", troubles.map((trouble) => troubleCard(overview, trouble))),
+    tag("ul.stack", findings.map((finding) => findingCard(overview, finding))),
     isCalm && factList([
       ["Primary", primary && nodeName(primary.id)],
       [
@@ -367,7 +366,9 @@ export const OVERVIEW_VIEW = {
   render: (overview) => [
     state.isDemo && demoPanel(overview),
     tag(
-      `div.columns.${overview.troubles.length > 0 ? "troubled" : "calm"}`,
+      `div.columns.${
+        overview.cluster.findings.length > 0 ? "troubled" : "calm"
+      }`,
       clusterPanel(overview),
       attentionPanel(overview),
     ),

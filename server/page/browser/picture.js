@@ -83,10 +83,10 @@ function routerOf(
  * @returns {SceneNode[]}
  */
 export function liveScene(overview) {
-  const { cluster, troubles } = overview;
+  const { cluster } = overview;
   return cluster.members.map((member) => {
     const { id, name, state, upstream_id: from } = member;
-    const own = troubles.filter((one) =>
+    const own = cluster.findings.filter((one) =>
       one.member_id === id && one.severity !== "notice"
     );
     const isUp = state === "running" || state === "streaming";
@@ -102,7 +102,7 @@ export function liveScene(overview) {
       note: [
         isUp &&
         (own.length > 0
-          ? `▲ ${own[0]?.kind}`
+          ? `▲ ${own[0]?.code}`
           : sessions !== null && countText(sessions, "session")),
         member.raft !== "follower" && `Raft ${member.raft}`,
       ].filter(Boolean).join(" · "),
@@ -117,7 +117,7 @@ export function liveScene(overview) {
         ? {
           from,
           label: `lag ${sizeText(behind).replace(" ", "\u00a0")}`,
-          isLate: own.some(({ kind }) => kind === "lag"),
+          isLate: own.some(({ code }) => code === "lag"),
         }
         : null,
       router: routerOf(overview, member),

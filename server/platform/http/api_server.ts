@@ -26,6 +26,7 @@ import {
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { type FileTokens, logTlsFailures } from "./credentials.ts";
 import { listenHttp1 } from "./listener.ts";
+import { openapiOf } from "./openapi.ts";
 import { type CallerIdentity, Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
 import {
@@ -405,8 +406,7 @@ export function openapiRoute(version: string, others: readonly Route[]): Route {
     answers: {
       200: { summary: "The description", schema: { type: "object" } },
     },
-    handle: async () => {
-      const { openapiOf } = await import("./openapi.ts");
+    handle: () => {
       return response ??= jsonResponse(openapiOf(version, [...others, route]));
     },
   };

@@ -1,5 +1,5 @@
 /**
- * Describes the routes in OpenAPI 3.1. It is imported only when the document is asked for.
+ * Describes the routes in OpenAPI 3.1. A lazy import would fail: after the node has given up root, it may not be able to read the npm package.
  *
  * @module
  */

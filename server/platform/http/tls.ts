@@ -50,7 +50,7 @@ export interface TlsFiles {
 }
 
 /** The contents of the TLS files, as valid PEM. */
-export interface TlsMaterial {
+interface TlsMaterial {
   readonly cert: string;
   readonly key: string;
   readonly ca: string | null;

@@ -26,7 +26,7 @@ const MAX_FIELDS = 32;
 export type AuditMode = "off" | "control" | "all";
 
 /** Whether a call changes the cluster, changes its data, or reads what may be secret. */
-export type AuditKind = "control" | "data" | "read";
+type AuditKind = "control" | "data" | "read";
 
 /** A completed mutating call. */
 export interface AuditedCall {

@@ -35,7 +35,7 @@ export interface EventDraft {
 }
 
 /** A recorded event. */
-export interface NodeEvent extends EventDraft {
+interface NodeEvent extends EventDraft {
   /** Counts from 1 since the node's start. */
   readonly sequence: number;
   /** Milliseconds since 1970 by this node's clock. */

@@ -1,10 +1,11 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../../base/mod.ts";
 import {
   type ApiTestNode,
   withNode,
 } from "../../../tests/kits/server/api/api_kit.ts";
-import { type EventStreamFormat, EventSubscribers } from "../http/streams.ts";
+import { EventStreams, MAX_EVENT_SUBSCRIBERS } from "../../health/events.ts";
+import { Problem } from "../http/problem.ts";
 import { EventJournal, MAX_EVENTS } from "./event_journal.ts";
 
 /** The events of a stream that ends by itself. */
@@ -110,13 +111,15 @@ Deno.test("malformed questions for events are refused", () =>
     }
   }));
 
-const FORMAT: EventStreamFormat<string> = {
-  started: (after) => `after ${after}`,
-  event: ({ sequence }) => `${sequence}`,
-  lost: (count, after) => `lost ${count} to ${after}`,
-  alive: () => "alive",
-  stopping: () => "stopping",
-};
+const ALL = { last: 0, kinds: "", once: false };
+
+function streamsOf(journal: EventJournal): EventStreams {
+  return new EventStreams({
+    id: 1,
+    journal,
+    signal: new AbortController().signal,
+  }, () => ({}));
+}
 
 function tell(journal: EventJournal, count: number): void {
   for (let n = 0; n < count; n++) {
@@ -126,48 +129,36 @@ function tell(journal: EventJournal, count: number): void {
 
 Deno.test("a follower that does not read holds nothing, and is told how much it has lost", async () => {
   const journal = new EventJournal();
-  const gone = new AbortController();
-  const stream = new EventSubscribers(1).follow({
-    journal,
-    after: 0,
-    once: false,
-    signal: gone.signal,
-    stopSignal: new AbortController().signal,
-    format: FORMAT,
-  });
-  const reader = stream.getReader();
-  assertEquals((await reader.read()).value, "after 0");
+  const reader = streamsOf(journal).follow(ALL, new Request("http://node"))
+    .getReader();
+  const next = async (): Promise<string> => {
+    const { event, id, data = "" } = (await reader.read()).value ?? {};
+    return [
+      event,
+      String(id).split("-")[1],
+      ...data.match(/(?<="lost":)\d+/) ?? [],
+    ].join(" ");
+  };
+  assertEquals(await next(), "now 0");
   tell(journal, 1);
-  assertEquals((await reader.read()).value, "1");
+  assertEquals(await next(), "paused 1");
   tell(journal, 1);
-  assertEquals((await reader.read()).value, "2");
+  assertEquals(await next(), "paused 2");
   tell(journal, 3 * MAX_EVENTS);
-  const next = [(await reader.read()).value, (await reader.read()).value];
   const oldest = journal.oldest();
-  assertEquals(next, [`lost ${oldest - 3} to ${oldest - 1}`, `${oldest}`]);
-  gone.abort();
+  assertEquals([await next(), await next()], [
+    `lost ${oldest - 1} ${oldest - 3}`,
+    `paused ${oldest}`,
+  ]);
   await reader.cancel();
 });
 
-Deno.test("followers beyond the most are refused, until one goes", async () => {
-  const journal = new EventJournal();
-  const subscribers = new EventSubscribers(1);
-  const options = {
-    journal,
-    after: 0,
-    once: false,
-    signal: new AbortController().signal,
-    stopSignal: new AbortController().signal,
-    format: FORMAT,
-  };
-  const first = subscribers.follow(options);
-  let code = "";
-  try {
-    subscribers.follow(options);
-  } catch (error) {
-    code = error instanceof Error && "code" in error ? String(error.code) : "";
-  }
-  assertEquals(code, "busy");
-  await first.cancel();
-  await subscribers.follow(options).cancel();
+Deno.test("followers beyond the limit are refused, until one goes", async () => {
+  const streams = streamsOf(new EventJournal());
+  const follow = (): ReadableStream =>
+    streams.follow(ALL, new Request("http://node"));
+  const open = Array.from({ length: MAX_EVENT_SUBSCRIBERS }, follow);
+  assertEquals(assertThrows(follow, Problem).code, "busy");
+  await open.pop()?.cancel();
+  await Promise.all([...open, follow()].map((one) => one.cancel()));
 });

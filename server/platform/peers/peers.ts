@@ -42,7 +42,7 @@ const DOWNLOAD_IDLE_TIMEOUT_MS = 30_000;
 const LOG = logger("node");
 
 /** A member by its address. Without an ID, any node of the cluster may answer. */
-export interface PeerAddress {
+interface PeerAddress {
   readonly id: NodeId | null;
   readonly address: string;
 }
@@ -58,7 +58,7 @@ export type RemoteCall<I, O> = (
   options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
 ) => Promise<O>;
 
-export type CallResponse =
+type CallResponse =
   | { readonly ok: true; readonly value: unknown }
   | { readonly ok: false; readonly code: ProblemCode; readonly detail: string };
 

@@ -25,7 +25,7 @@ export interface Codec<T> {
   decode(bytes: Uint8Array): T;
 }
 
-export const JSON_CODEC = { encode: encodeJson, decode: decodeJson };
+const JSON_CODEC = { encode: encodeJson, decode: decodeJson };
 
 export const MAP_CODEC = {
   encode: (map: ReadonlyMap<unknown, unknown>) => encodeJson([...map]),
@@ -33,7 +33,7 @@ export const MAP_CODEC = {
 };
 
 /** The log entry that is being applied. */
-export interface AppliedEntry {
+interface AppliedEntry {
   readonly index: Index;
   readonly term: Term;
   /** Gives the state of the other parts. */

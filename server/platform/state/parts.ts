@@ -46,7 +46,7 @@ export interface RaftTimingSettings {
 }
 
 /** Nothing was set yet. */
-export const UNSET_RAFT_TIMING: RaftTimingSettings = {
+const UNSET_RAFT_TIMING: RaftTimingSettings = {
   heartbeatIntervalMs: null,
   electionTimeoutMs: null,
 };

@@ -45,10 +45,13 @@ function lineAt(recorded: readonly OverviewJson[], number: number): string {
     at_ms: atMs,
     origins: [],
     change: one.change && { ...one.change, epoch: number, lost_at_ms: atMs },
-    troubles: one.troubles.map((trouble) => ({
-      ...trouble,
-      text: `${trouble.text} ${number}`,
-    })),
+    cluster: {
+      ...one.cluster,
+      findings: one.cluster.findings.map((finding) => ({
+        ...finding,
+        text: `${finding.text} ${number}`,
+      })),
+    },
     sample: {
       at_ms: atMs - atMs % 5000,
       writes: value,

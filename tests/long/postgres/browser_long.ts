@@ -191,7 +191,7 @@ async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
   await confirmPlan(tab);
   await showView(tab, "");
-  await tab.untilText("[data-kind=restart]", "shared_buffers");
+  await tab.untilText("[data-code=restart]", "shared_buffers");
   await showView(tab, "history");
   await tab.untilText(
     "main",
@@ -276,7 +276,7 @@ async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   );
 
   await tab.untilText(
-    "[data-kind=locks]",
+    "[data-code=locks]",
     `in the database ${HOSTILE}. Session`,
   );
   for (
@@ -372,14 +372,14 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.untilText(
-    "[data-kind=node]",
+    "[data-code=silent]",
     `pgraft on node${primary.id} does not answer`,
   );
   await tab.untilText("dialog", "The primary has changed meanwhile");
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
   await tab.untilText(
-    "[data-kind=failover]",
+    "[data-code=failover]",
     "No acknowledged commit was lost",
   );
   assertEquals(await tab.run("mostPrimaries"), 1);

@@ -67,10 +67,13 @@ const STEPS: Readonly<Record<string, Step>> = {
       "count(0 < pgraft_disk_free_bytes < pgraft_disk_size_bytes) == 9",
     );
     for (const { expr } of ALERT_RULES) {
-      for (const selector of selectorsOf(expr)) await shows(selector);
+      for (const selector of selectorsOf(expr)) {
+        // A finding has a series only while it holds.
+        if (!selector.startsWith("pgraft_findings")) await shows(selector);
+      }
     }
     assertEquals(await healthyRules(), ALERT_RULES.map(({ name }) => name));
-    await shows(firing("CertificateExpiresSoon", 'server="postgresql"'));
+    await shows(firing("CertificateExpiresSoon", 'member="node1"'));
     await shows(`absent(ALERTS{alertname!~"${EXCUSED}"})`);
   },
 

@@ -212,10 +212,10 @@ async function isOnFirstScreen(
   await tab.untilText("h1", CALM);
   await using mend = new AsyncDisposableStack();
   await cause(scene, mend);
-  await tab.untilText(".trouble:first-child", card);
+  await tab.untilText(".finding:first-child", card);
   await tab.untilText("h1", headline);
   const bottom = await tab.run<number>(
-    "document.querySelector('.trouble').getBoundingClientRect().bottom + scrollY",
+    "document.querySelector('.finding').getBoundingClientRect().bottom + scrollY",
   );
   assert(bottom <= LAPTOP.height, "it needs no scrolling");
   await photograph(tab, name.replaceAll(" ", "-"), "screen");
@@ -249,7 +249,7 @@ async function photographCalm({ cluster, tab }: Scene): Promise<void> {
 
 async function photographViews({ tab }: Scene): Promise<void> {
   await tab.setScreen({ ...LAPTOP, scheme: "dark" });
-  await tab.click(".trouble a", "See what happened");
+  await tab.click(".finding a", "See what happened");
   await tab.click(".steps button", "Barrier");
   await photograph(tab, "replay", "screen");
   await tab.setScreen(LAPTOP);

@@ -10,11 +10,30 @@ export interface AlertRule {
   readonly advice: string;
 }
 
+/** Findings about a member count from any node, so that they raise an alert also without a leader. */
+function ofMember(...codes: string[]): string {
+  return `max by (job, member) (pgraft_findings{code=~"${codes.join("|")}"})`;
+}
+
+function ofCluster(...codes: string[]): string {
+  return `max by (job) (pgraft_findings{code=~"${
+    codes.join("|")
+  }"} and on (job, instance) pgraft_is_leader == 1)`;
+}
+
+/** Lists the codes of the findings that a query selects. */
+export function findingCodesOf(expr: string): string[] {
+  return [...expr.matchAll(/pgraft_findings\{code[=!]~?"([^"]+)"/g)].flatMap((
+    [, codes = ""],
+  ) => codes.split("|"));
+}
+
 /**
- * The alerts. One job is one cluster. An isolated node has an outdated view, so an alert on the whole cluster asks the
+ * Alerts render the findings (server/health/rules.ts), and add what only Prometheus sees: a node that it can't reach,
+ * and rates over time. One job is one cluster. An isolated node has an outdated view, so an alert on the whole cluster asks the
  * leader, the open primary, or all nodes.
  */
-export const ALERT_RULES: readonly AlertRule[] = [
+const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftNotWritable",
     severity: "critical",
@@ -85,8 +104,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftNoFailoverCandidate",
     severity: "critical",
-    expr:
-      "max by (job) (pgraft_cluster_failover_candidates and on (job, instance) pgraft_is_leader == 1) == 0",
+    expr: ofCluster("no_candidate"),
     after: "5m",
     summary: "No streaming standby may replace the primary",
     advice:
@@ -95,8 +113,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftDegraded",
     severity: "critical",
-    expr:
-      "max by (job) (pgraft_postgresql_degraded and pgraft_postgresql_open == 1) == 1",
+    expr: ofCluster("degraded"),
     after: "5m",
     summary: "New commits exist only on the primary",
     advice:
@@ -105,7 +122,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftFailoverPaused",
     severity: "warning",
-    expr: "max by (job) (pgraft_postgresql_paused) == 1",
+    expr: ofCluster("paused"),
     after: "30m",
     summary: "Automatic failover is paused",
     advice: "Run `pgraft ctl resume` when the work is done.",
@@ -132,45 +149,46 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftPostgresNotServing",
     severity: "warning",
-    expr: "pgraft_postgresql_open + pgraft_postgresql_streaming == 0",
+    expr: ofMember("server"),
     after: "5m",
-    summary: "PostgreSQL is neither an open primary nor a streaming standby",
+    summary:
+      "PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault",
     advice:
-      "`pgraft ctl status` shows the trouble, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory.",
+      "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory.",
   },
   {
     name: "PgraftReplicationLag",
     severity: "warning",
-    expr: "pgraft_postgresql_lag_bytes > 16 * 1024 * 1024",
+    expr: ofMember("lag"),
     after: "5m",
-    summary: "The standby lacks more than 16 MB of WAL",
+    summary: "The standby is 16 MB or 10 s behind, because WAL does not arrive",
     advice:
       "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone.",
   },
   {
     name: "PgraftReplayLag",
     severity: "warning",
-    expr: "pgraft_postgresql_replay_lag_bytes > 16 * 1024 * 1024",
+    expr: ofMember("replay_lag"),
     after: "5m",
     summary:
-      "The standby has more than 16 MB to replay, so it serves old data and takes over slowly",
+      "The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly",
     advice:
       "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`.",
   },
   {
     name: "PgraftSlotRetainsWal",
     severity: "warning",
-    expr:
-      "pgraft_postgresql_slot_retained_bytes > 512 * 1024 * 1024 and pgraft_postgresql_slot_active == 0 and on (job, instance) pgraft_postgresql_open == 1",
+    expr: ofMember("slot"),
     after: "5m",
-    summary: "An unused slot on the primary keeps more than 512 MB of WAL",
+    summary:
+      "A slot is not read, or keeps more than half of the WAL that it may",
     advice:
       "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs.",
   },
   {
     name: "PgraftSlotLost",
     severity: "warning",
-    expr: "pgraft_postgresql_slot_lost == 1",
+    expr: ofMember("slot_lost"),
     after: "5m",
     summary: "A replication slot has lost WAL that it needs",
     advice:
@@ -179,16 +197,25 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftArchiveBehind",
     severity: "critical",
-    expr: "min by (job) (pgraft_backup_archive_lag_seconds) > 60",
+    expr: ofCluster("backup_upload", "backup_behind"),
     after: "2m",
-    summary: "The WAL archive is more than a minute behind",
+    summary: "WAL is not archived, or the archive is more than a minute behind",
     advice:
       "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`.",
   },
   {
     name: "PgraftBackupProblem",
     severity: "warning",
-    expr: "min by (job) (pgraft_backup_problems) > 0",
+    expr: ofCluster(
+      "backup_gap",
+      "backup_missing",
+      "backup_overdue",
+      "backup_failed",
+      "backup_test_failed",
+      "backup_test_overdue",
+      "backup_target",
+      "backup_key",
+    ),
     after: "10m",
     summary:
       "A backup or test restore is missing or has failed, or the archive has a gap",
@@ -197,10 +224,9 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftDiskLow",
     severity: "warning",
-    expr:
-      "min by (job, instance) (pgraft_disk_free_bytes / pgraft_disk_size_bytes) < 0.15",
+    expr: ofMember("disk"),
     after: "5m",
-    summary: "A disk has less than 15% free",
+    summary: "A disk has less than 15% free, or less than max_wal_size",
     advice:
       "Enlarge it, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs room for a second copy.",
   },
@@ -208,9 +234,9 @@ export const ALERT_RULES: readonly AlertRule[] = [
     name: "PgraftDiskFull",
     severity: "critical",
     expr:
-      "min by (job, instance) (pgraft_disk_free_bytes / pgraft_disk_size_bytes) < 0.03 or max by (job, instance) (pgraft_disk_full) == 1",
+      'max by (job, member) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1',
     after: "30s",
-    summary: "A disk has less than 3% free, or refuses writes",
+    summary: "A disk has less than 5% free, or refuses writes",
     advice:
       "Free space now, and check the other nodes: they hold the same data. Never delete files in `pg_wal` or `raft`.",
   },
@@ -237,26 +263,25 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftConnectionsHigh",
     severity: "warning",
-    expr:
-      "pgraft_postgresql_connections / pgraft_postgresql_connection_limit > 0.9",
+    expr: ofMember("connections"),
     after: "5m",
-    summary: "Over 90% of PostgreSQL's connections are in use",
+    summary: "80% of PostgreSQL's connections are in use",
     advice:
       "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`.",
   },
   {
     name: "PgraftCertificateExpiresSoon",
     severity: "warning",
-    expr: "pgraft_certificate_expiry_timestamp_seconds - time() < 14 * 86400",
+    expr: ofMember("certificate", "certificate_ends"),
     after: "10m",
     summary: "A certificate expires within 14 days",
     advice:
-      "Replace the files of the server that the alert names. The node loads them without a restart.",
+      "Replace the files that `pgraft ctl health` names. The node loads them without a restart.",
   },
   {
     name: "PgraftCertificateExpiring",
     severity: "critical",
-    expr: "pgraft_certificate_expiry_timestamp_seconds - time() < 86400",
+    expr: ofMember("certificate_ends"),
     after: "1m",
     summary: "A certificate expires within a day, or has expired",
     advice:
@@ -274,7 +299,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftRestartPending",
     severity: "info",
-    expr: "pgraft_postgresql_pending_restart > 0",
+    expr: ofCluster("restart"),
     after: "1h",
     summary: "Changed parameters wait for a restart",
     advice:
@@ -283,7 +308,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftConfigRefused",
     severity: "warning",
-    expr: "pgraft_postgresql_config_refused == 1",
+    expr: ofMember("config"),
     after: "1m",
     summary: "PostgreSQL refuses the cluster's parameters or pg_hba rules",
     advice:
@@ -292,7 +317,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftRoleHookFailed",
     severity: "warning",
-    expr: "pgraft_postgresql_role_hook_failed == 1",
+    expr: ofMember("role_hook"),
     after: "30s",
     summary: "The on_role_change program failed",
     advice:
@@ -301,7 +326,7 @@ export const ALERT_RULES: readonly AlertRule[] = [
   {
     name: "PgraftLongMaintenance",
     severity: "info",
-    expr: "pgraft_postgresql_maintenance == 1",
+    expr: ofMember("maintenance"),
     after: "1h",
     summary: "The node is still in maintenance",
     advice: "Run `pgraft ctl maintenance NODE off` when the work is done.",
@@ -333,6 +358,26 @@ export const ALERT_RULES: readonly AlertRule[] = [
     advice: "Finish the upgrade.",
   },
 ];
+
+/** The first three are raised by PgraftNotWritable, PgraftNoLeader, PgraftNodeDown and PgraftNodeIsolated. */
+const NAMED_CODES = new Set([
+  "not_writable",
+  "no_majority",
+  "silent",
+  ...NAMED_ALERTS.flatMap(({ expr }) => findingCodesOf(expr)),
+]);
+
+/** All alerts. A new kind of problem raises the last one, without a rule of its own. */
+export const ALERT_RULES: readonly AlertRule[] = [...NAMED_ALERTS, {
+  name: "PgraftProblem",
+  severity: "warning",
+  expr: `max by (job, member, code) (pgraft_findings{code!~"${
+    [...NAMED_CODES].join("|")
+  }",severity="problem"})`,
+  after: "5m",
+  summary: "The cluster has a problem that no other alert names",
+  advice: "`pgraft ctl health` gives its cause and its remedy.",
+}];
 
 /** Lists the selectors of pgraft's metrics in a query, with their label matchers. */
 export function selectorsOf(expr: string): string[] {

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { docBlock } from "../../../kits/docs/mod.ts";
 import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 import { ALERT_CASES, CASE_MINUTES, type CaseSeries } from "./alert_cases.ts";
-import { ALERT_RULES } from "./alerts.ts";
+import { ALERT_RULES, findingCodesOf } from "./alerts.ts";
 import { definedMetrics, metricsOf, monitoringFiles } from "./generate.ts";
 import { DASHBOARD_ROWS } from "./panels.ts";
 import { hasPrometheus, outputOfScript } from "./programs.ts";
@@ -19,6 +19,14 @@ Deno.test("alerts and panels use only metrics that a node defines", () => {
   const used = [...ALERT_RULES, ...Object.values(DASHBOARD_ROWS).flat()]
     .flatMap(({ expr }) => metricsOf(expr));
   assertEquals(used.filter((name) => !known.has(name)), []);
+});
+
+Deno.test("alerts name only findings that a rule makes", () => {
+  const read = (path: string): string =>
+    Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+  const source = read("server/health/rules.ts") + read("pg/archive/health.ts");
+  const codes = ALERT_RULES.flatMap(({ expr }) => findingCodesOf(expr));
+  assertEquals(codes.filter((code) => !source.includes(`"${code}"`)), []);
 });
 
 Deno.test("every alert has a test case", () => {

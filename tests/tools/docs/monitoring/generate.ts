@@ -37,7 +37,7 @@ function rulesYaml(): string {
         annotations:
           summary: ${
     JSON.stringify(
-      `{{ or $labels.instance $labels.job "pgraft" }}: ${rule.summary}`,
+      `{{ or $labels.member $labels.instance $labels.job "pgraft" }}: ${rule.summary}`,
     )
   }
           description: ${JSON.stringify(rule.advice)}`);

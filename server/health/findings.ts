@@ -1,0 +1,183 @@
+import {
+  type ClusterJson,
+  type FindingJson,
+  type MemberJson,
+  SEVERITIES,
+} from "../ha/schemas.ts";
+import type {
+  CollectedMetric,
+  MetricSample,
+} from "../platform/observe/metrics.ts";
+import type { Examination } from "./facts.ts";
+import {
+  CHECKS,
+  type Draft,
+  type Facts,
+  isMemberSilent,
+  isServing,
+  type MemberFacts,
+  RULES,
+} from "./rules.ts";
+import type { DoctorJson, OverviewJson } from "./schemas.ts";
+
+/** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
+const MAX_PER_RULE_AND_MEMBER = 5;
+/** A finding that comes back within this time is the same. Measurements are missing during a failover, for example. */
+const SAME_FINDING_MS = 15_000;
+const NUMBER_WORDS = ["No", "One", "Two", "Three"];
+
+/** Joins a member's current state with its last measurements, without those that the state has overtaken. */
+export function withMeasurements(
+  member: MemberJson,
+  measured: Partial<Examination> = {},
+): MemberFacts {
+  if (isMemberSilent(member)) {
+    return { ...member, failure: measured.failure ?? null };
+  }
+  return {
+    ...member,
+    ...measured,
+    ...!isServing(member) && { server: null, locks: null },
+  };
+}
+
+function worstFirst(a: Draft, b: Draft): number {
+  return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
+}
+
+/** Applies the rules, and remembers since when each finding holds. */
+export class Findings {
+  readonly #seen = new Map<string, { firstMs: number; lastMs: number }>();
+
+  /** What is wrong or worth knowing, the worst first. */
+  of(facts: Facts): FindingJson[] {
+    const { nowMs, isDoctor } = facts;
+    for (const [key, { lastMs }] of this.#seen) {
+      if (Math.abs(nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
+    }
+    const found: FindingJson[] = [];
+    for (const { check, onlyDoctor, cluster, member } of RULES) {
+      if (onlyDoctor && !isDoctor) continue;
+      const add = (draft: Draft, about?: MemberJson): void => {
+        const { id = null, name = null } = about ?? {};
+        // Numbers in a title change while the finding stays the same.
+        const key = `${draft.code} ${id} ${draft.title.replaceAll(/\d+/g, "")}`;
+        const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
+        this.#seen.set(key, { firstMs, lastMs: nowMs });
+        found.push({
+          since_ms: firstMs,
+          ...draft,
+          check,
+          member_id: id,
+          member: name,
+        });
+      };
+      for (const draft of cluster?.(facts) ?? []) add(draft);
+      for (const one of facts.members) {
+        const drafts = [...member?.(one, facts) ?? []].sort(worstFirst);
+        for (
+          const draft of isDoctor
+            ? drafts
+            : drafts.slice(0, MAX_PER_RULE_AND_MEMBER)
+        ) add(draft, one);
+      }
+    }
+    return found.sort(worstFirst);
+  }
+
+  /** The findings by check. A check is not "ok" unless every member gave the facts that it needs. */
+  byCheck(facts: Facts): DoctorJson {
+    const { members, risks } = facts;
+    const machines = members.every(({ links }) => links);
+    const isComplete = {
+      state: facts.has_quorum,
+      machines,
+      risks: risks?.unexamined.length === 0 && risks.next === null,
+      databases: machines && members.every(({ failure }) => !failure),
+      clocks: members.every(({ links }) =>
+        links?.every(({ port, clock }) => port !== "Raft" || clock)
+      ),
+    };
+    const all = this.of(facts);
+    return {
+      // A cluster without a target must not read "backups: ok".
+      checks: Object.entries(CHECKS).filter(([name]) =>
+        name !== "backups" || facts.backup
+      ).map(([name, needs]) => {
+        const findings = all.filter(({ check }) => check === name);
+        const { severity = "notice" } = findings[0] ?? {};
+        const status = severity !== "notice"
+          ? severity
+          : isComplete[needs]
+          ? "ok"
+          : "incomplete";
+        return { name, status, findings };
+      }),
+    };
+  }
+}
+
+export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
+  name: "pgraft_findings",
+  type: "gauge",
+  help:
+    "The cluster's findings as this node sees them, by code, severity and member; absent for none",
+  read: (findings) => {
+    const samples = new Map<string, MetricSample>();
+    for (const { code, severity, member } of findings) {
+      const key = `${code} ${severity} ${member}`;
+      samples.set(key, {
+        labels: { code, severity, member: member ?? "" },
+        value: (samples.get(key)?.value ?? 0) + 1,
+      });
+    }
+    return [...samples.values()];
+  },
+};
+
+export function stopsWrites({ code }: FindingJson): boolean {
+  return code === "no_majority" || code === "not_writable";
+}
+
+function spareSentence(spare: number, isReplaceable: boolean): string {
+  if (spare === 0) return "No further node may fail.";
+  if (!isReplaceable) return "The primary must not fail.";
+  const nodes = spare === 1 ? "node" : "nodes";
+  return `${NUMBER_WORDS[spare] ?? spare} more ${nodes} may fail.`;
+}
+
+/** Says in one sentence whether clients can write, and what is worst. */
+export function summarizeCluster(
+  { service, backup, sync, findings }: ClusterJson,
+): OverviewJson["summary"] {
+  const [restorable = "", tested] = backup?.text.split(", ") ?? [];
+  const backups = backup ? `${backup.text}.` : "No backups are set up.";
+  if (findings.some(stopsWrites)) {
+    return {
+      level: "down",
+      text: `${service?.text ?? "There is no database yet"}.`,
+      detail: service ? backups : "",
+    };
+  }
+  const worst = findings.find(({ severity }) => severity !== "notice");
+  const start = service ? "Writable" : "The key-value store is writable";
+  const spare = !service
+    ? "No member has PostgreSQL."
+    : sync?.mode === "off"
+    ? "A failover may lose commits."
+    : spareSentence(
+      service.spare_nodes,
+      !findings.some(({ code }) =>
+        code === "paused" || code === "no_candidate"
+      ),
+    );
+  if (worst) {
+    const text = `${start}, but ${worst.title}.`;
+    return { level: "warning", text, detail: `${spare} ${backups}` };
+  }
+  return {
+    level: "ok",
+    text: `${start}. ${spare}${backup ? ` ${restorable}.` : ""}`,
+    detail: backup ? `Backups: ${tested}.` : backups,
+  };
+}

@@ -1,0 +1,428 @@
+import { X509Certificate } from "node:crypto";
+import { statfs } from "node:fs/promises";
+import { join } from "node:path";
+import {
+  type Clock,
+  formatHostPort,
+  type HostPort,
+  isLoopback,
+  messageOf,
+  openFileLimit,
+  probePort,
+  shareResult,
+  withDeadline,
+  withTimeout,
+} from "../../base/mod.ts";
+import { tlsPaths } from "../../pg/instance/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import { jsonQueryOf } from "../ha/inspect.ts";
+import type { BootstrapPeer } from "../members/bootstrap.ts";
+import type { Members } from "../members/members.ts";
+import {
+  configValue,
+  type NodeConfig,
+} from "../platform/config/node_config.ts";
+import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
+import { parseCertificates } from "../platform/http/tls.ts";
+import type { CollectedMetric } from "../platform/observe/metrics.ts";
+import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
+import { routerToJson } from "../router/routes.ts";
+import type { Routing } from "../router/service.ts";
+import {
+  type CommitCounters,
+  commitRateBetween,
+  type Disk,
+  type Examination,
+  type LinkFacts,
+  type Measured,
+  queryLocks,
+  queryServer,
+  queryWeakCommits,
+  type ServerFacts,
+  type SlotFacts,
+  type Vitals,
+} from "./facts.ts";
+import { CHART_INTERVAL_MS } from "./monitor.ts";
+
+/** Anyone may scrape, so a result is reused for this long. */
+export const MEASURE_INTERVAL_MS = 1000;
+/** How long a scrape waits. The other metrics matter most when a disk or PostgreSQL hangs. */
+export const MEASURE_TIMEOUT_MS = 500;
+/** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
+const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
+const PROBE_TIMEOUT_MS = 2000;
+
+/** A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape. */
+export class Measurement<T> {
+  /** Null if the last attempt failed or is overdue. */
+  value: T | null = null;
+  failure: string | null = null;
+  #dueAtMs = -Infinity;
+  #awaited = Promise.resolve();
+
+  constructor(
+    private readonly clock: Clock,
+    private readonly measure: () => Promise<T | null>,
+  ) {}
+
+  /** Measures again if that is due. Never rejects. */
+  refresh(): Promise<void> {
+    const { clock } = this;
+    if (clock.nowMs() < this.#dueAtMs) return this.#awaited;
+    return this.#awaited = withTimeout(this.#attempt(), {
+      clock,
+      timeoutMs: MEASURE_TIMEOUT_MS,
+    }).then((done) => {
+      if (done === null) this.#set(null, "It did not answer in time");
+    });
+  }
+
+  async #attempt(): Promise<void> {
+    this.#dueAtMs = Infinity;
+    await this.measure().then(
+      (value) => this.#set(value, null),
+      (error) => this.#set(null, messageOf(error)),
+    );
+    this.#dueAtMs = this.clock.nowMs() + MEASURE_INTERVAL_MS;
+  }
+
+  #set(value: T | null, failure: string | null): void {
+    this.value = value;
+    this.failure = failure;
+  }
+}
+
+/** Measures this node's disks, certificates and PostgreSQL when somebody asks: a scrape, a member or the doctor. */
+export class Meter {
+  readonly vitals: () => Promise<Vitals>;
+  readonly #ha: Ha;
+  readonly #disks:
+    readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
+  readonly #server: Measurement<ServerFacts>;
+  readonly #serverExpiry: Measurement<Date>;
+  /** Of the last query, and of the last vitals. */
+  #counters: CommitCounters | null = null;
+  #reported: CommitCounters | null = null;
+
+  constructor(
+    private readonly members: Members,
+    private readonly routing: Routing,
+  ) {
+    const { node } = this.#ha = members.ha;
+    const { clock, config, metrics: { registry } } = node;
+    const { managed, dataDir } = config.postgresql;
+    this.#disks = Object.entries({
+      node: config.node.dataDir,
+      ...managed && { postgresql: dataDir, wal: join(dataDir, "pg_wal") },
+    }).map(([directory, path]) => ({
+      directory,
+      path,
+      usage: new Measurement(clock, () => measureDisk(path)),
+    }));
+    this.#server = new Measurement(clock, () => this.#queryServer());
+    this.#serverExpiry = new Measurement(clock, () => readServerExpiry(config));
+    this.vitals = shareResult(() => this.#measureVitals(), {
+      nowMs: () => clock.nowMs(),
+      forMs: SHARED_MS,
+    });
+    registry.read(
+      () => ({
+        disks: this.#diskUsage(),
+        isRaftDiskFull: node.isDiskFull,
+        server: this.#server.value,
+      }),
+      GAUGES.map((one) => ({ ...one, type: "gauge" })),
+    );
+    defineListenerMetrics(registry, () => {
+      const { api, raft, postgresql } = this.#expiry();
+      return [
+        { name: "api", stats: node.apiStats(), expiresAt: api },
+        { name: "peers", stats: node.peers.listenerStats(), expiresAt: raft },
+        { name: "postgresql", stats: null, expiresAt: postgresql },
+      ];
+    });
+  }
+
+  /** Measures what the metrics show. Never rejects. */
+  async refresh(): Promise<void> {
+    await Promise.all([this.#refreshFiles(), this.#server.refresh()]);
+  }
+
+  /** Null unless PostgreSQL serves and answers in time. */
+  async serverFacts(): Promise<ServerFacts | null> {
+    await this.#server.refresh();
+    return this.#server.value;
+  }
+
+  async examine(): Promise<Examination> {
+    const ha = this.#ha;
+    const { node } = ha;
+    const { config } = node;
+    const [links, machine, database] = await Promise.all([
+      Promise.all(
+        node.otherMembers().flatMap((peer) => {
+          const postgres = ha.local && ha.state().members.get(peer.id);
+          return [
+            this.#probeRaft(peer),
+            ...postgres ? [this.#probePostgres(peer.id, postgres)] : [],
+          ];
+        }),
+      ),
+      this.#measureMachine(),
+      ha.local && ha.inspect(async (query) => {
+        const server = await queryServer(query);
+        const locks = server.mayWaitForLock ? await queryLocks(query) : null;
+        return { server, locks, weakCommits: await queryWeakCommits(query) };
+      }).catch((error) => ({ failure: messageOf(error) })),
+    ]);
+    const { os, arch } = Deno.build;
+    return {
+      version: node.version,
+      system:
+        `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
+      settings: Object.fromEntries(
+        KNOWN_SETTINGS.map((
+          { name, section, property, row },
+        ) => [name, row.type.format(configValue(config, section, property))]),
+      ),
+      maxOpenFiles: Number.isFinite(openFileLimit()) ? openFileLimit() : null,
+      withoutTls: tlsSections(config).filter((one) =>
+        config[one].tlsCert === null && !isLoopback(config[one].listen.host)
+      ),
+      links,
+      weakCommits: [],
+      ...machine,
+      ...database,
+    };
+  }
+
+  async #measureVitals(): Promise<Vitals> {
+    const [machine, server, router] = await Promise.all([
+      this.#measureMachine(),
+      this.serverFacts(),
+      this.routing.router?.stats().then(routerToJson, () => null),
+    ]);
+    const before = this.#reported;
+    const counters = this.#reported = server && this.#counters;
+    return {
+      ...machine,
+      server,
+      failure: this.#server.failure,
+      commits: before && counters && commitRateBetween(before, counters),
+      router: router
+        ? { sessions: router.sessions, waiting: router.waiting }
+        : null,
+      // pg_locks can be large, so it is read on a connection of its own.
+      ...server?.mayWaitForLock && await this.#ha.inspect(queryLocks).then(
+        (locks) => ({ locks }),
+        (error) => ({ failure: messageOf(error) }),
+      ),
+    };
+  }
+
+  /** Uses a connection that stays open, and asks nothing during a takeover. */
+  async #queryServer(): Promise<ServerFacts | null> {
+    const ha = this.#ha;
+    const instance = ha.servingInstance();
+    if (instance === null) return null;
+    const server = await queryServer(
+      jsonQueryOf((text, params) =>
+        instance.query(text, params, {
+          timeoutMs: MEASURE_TIMEOUT_MS,
+          connection: "waits",
+        })
+      ),
+    );
+    const probe = ha.agent.probeTotals();
+    this.#counters = probe &&
+      { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
+    // PostgreSQL clears `flush_lag` for a moment whenever a standby has caught up. The last value is still the best.
+    const senders = server.senders.map((one) => ({
+      ...one,
+      flushLagMs: one.flushLagMs ??
+        this.#server.value?.senders.find((last) =>
+          last.application_name === one.application_name
+        )?.flushLagMs ?? null,
+    }));
+    return { ...server, senders };
+  }
+
+  async #measureMachine(): Promise<Measured> {
+    await this.#refreshFiles();
+    const { config } = this.#ha.node;
+    const ends = new Map<string, number>();
+    const note = (path: string | null, end: Date | null): void => {
+      if (path === null || end === null) return;
+      ends.set(path, Math.min(end.getTime(), ends.get(path) ?? Infinity));
+    };
+    for (const section of tlsSections(config)) {
+      const { tlsCert, tlsCa } = config[section];
+      note(tlsCert, this.#expiry()[section]);
+      note(tlsCa, await readAuthorityExpiry(tlsCa));
+    }
+    return {
+      nowMs: Date.now(),
+      superuser: config.postgresql.superuser,
+      disks: this.#diskUsage(),
+      certificates: [...ends].map(([path, expiresAtMs]) => ({
+        path,
+        expiresAtMs,
+      })),
+      server: null,
+      locks: null,
+      failure: null,
+    };
+  }
+
+  async #refreshFiles(): Promise<void> {
+    await Promise.all([
+      this.#serverExpiry.refresh(),
+      ...this.#disks.map(({ usage }) => usage.refresh()),
+    ]);
+  }
+
+  #diskUsage(): Disk[] {
+    return this.#disks.map((disk) => ({ ...disk, usage: disk.usage.value }));
+  }
+
+  /** When the certificates in use expire. Their files may hold a renewal that was refused. */
+  #expiry(): Record<TlsSection, Date | null> {
+    const { api, peers } = this.#ha.node.credentials.certificates;
+    return {
+      raft: peers?.expiresAt() ?? null,
+      api: api?.expiresAt() ?? null,
+      postgresql: this.#serverExpiry.value,
+    };
+  }
+
+  /** A member answers this call only after both sides have authenticated. */
+  async #probeRaft(peer: BootstrapPeer): Promise<LinkFacts> {
+    const { clock } = this.#ha.node;
+    const link = {
+      to: peer.id,
+      port: "Raft",
+      address: peer.address,
+      error: null,
+    } as const;
+    const sentMs = clock.nowMs();
+    try {
+      const { nowMs } = await this.members.queryBootstrap(peer);
+      if (nowMs === undefined) return link;
+      const roundTripMs = Math.ceil(clock.nowMs() - sentMs);
+      return {
+        ...link,
+        clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs },
+      };
+    } catch (error) {
+      return { ...link, error: messageOf(error) };
+    }
+  }
+
+  async #probePostgres(to: number, address: HostPort): Promise<LinkFacts> {
+    const state = await withDeadline(
+      this.#ha.node.clock,
+      PROBE_TIMEOUT_MS,
+      undefined,
+      (signal) => probePort(address, signal),
+    );
+    const why = state.kind === "unknown" ? state.why : "connection refused";
+    const error = state.kind === "listening" ? null : why;
+    return { to, port: "PostgreSQL", address: formatHostPort(address), error };
+  }
+}
+
+type TlsSection = "raft" | "api" | "postgresql";
+
+function tlsSections({ postgresql }: NodeConfig): TlsSection[] {
+  return postgresql.managed ? ["raft", "api", "postgresql"] : ["raft", "api"];
+}
+
+async function measureDisk(path: string): Promise<Disk["usage"]> {
+  const { bavail, blocks, bsize } = await statfs(path);
+  return { freeBytes: bavail * bsize, sizeBytes: blocks * bsize };
+}
+
+/** Reads PostgreSQL's copy, because the configured file may be a renewal that was refused. */
+async function readServerExpiry(
+  { node, postgresql }: NodeConfig,
+): Promise<Date | null> {
+  if (!postgresql.managed || postgresql.tlsCert === null) return null;
+  const { cert } = tlsPaths({ runDir: join(node.dataDir, "run") });
+  return new Date(new X509Certificate(await Deno.readTextFile(cert)).validTo);
+}
+
+/** While one authority replaces another, the file holds both. The later one counts. */
+async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
+  if (path === null) return null;
+  const text = await Deno.readTextFile(path).catch(() => "");
+  const ends = parseCertificates(text).map(({ validTo }) =>
+    Date.parse(validTo)
+  );
+  return ends.length === 0 ? null : new Date(Math.max(...ends));
+}
+
+type Gauge = Omit<
+  CollectedMetric<
+    Pick<Measured, "disks" | "server"> & { readonly isRaftDiskFull: boolean }
+  >,
+  "type"
+>;
+
+function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
+  return ({ disks }) =>
+    disks.flatMap(({ directory, usage }) =>
+      usage ? { labels: { directory }, value: usage[field] } : []
+    );
+}
+
+function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
+  return ({ server }) =>
+    server &&
+    server.slots.filter((slot) => !slot.isTemporary).map((slot) => ({
+      labels: { slot: slot.name },
+      value: read(slot),
+    }));
+}
+
+const GAUGES: readonly Gauge[] = [
+  {
+    name: "pgraft_disk_free_bytes",
+    help: "Free space by directory: node, postgresql or wal",
+    read: perDisk("freeBytes"),
+  },
+  {
+    name: "pgraft_disk_size_bytes",
+    help: "Size of the file system by directory",
+    read: perDisk("sizeBytes"),
+  },
+  {
+    name: "pgraft_disk_full",
+    help: "Whether writes to the Raft log wait for space",
+    read: ({ isRaftDiskFull }) => +isRaftDiskFull,
+  },
+  {
+    name: "pgraft_postgresql_connections",
+    help: "Client sessions of this node's PostgreSQL, including pgraft's own",
+    read: ({ server }) => server?.connections ?? null,
+  },
+  {
+    name: "pgraft_postgresql_connection_limit",
+    help: "max_connections without the reserved connections",
+    read: ({ server }) => server?.connectionLimit ?? null,
+  },
+  {
+    name: "pgraft_postgresql_slot_active",
+    help: "Whether the replication slot is in use",
+    read: perSlot(({ active }) => +active),
+  },
+  {
+    name: "pgraft_postgresql_slot_retained_bytes",
+    help: "WAL that the replication slot keeps on this node",
+    read: perSlot(({ retained_bytes: bytes }) => bytes),
+  },
+  {
+    name: "pgraft_postgresql_slot_lost",
+    help: "Whether PostgreSQL has removed WAL that the replication slot needs",
+    read: perSlot((slot) => +(slot.wal_status === "lost")),
+  },
+];

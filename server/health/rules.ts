@@ -1,0 +1,971 @@
+/**
+ * The one table of rules that says what is wrong with a cluster. `ctl status`, `health` and `doctor`, the page, SQL, the
+ * metrics and the alerts only render its findings. To add a finding, add a rule here and a case to findings_test.ts.
+ *
+ * @module
+ */
+import {
+  commandWord,
+  formatRoundedBytes,
+  quoteIdentifier,
+  splitHostPort,
+} from "../../base/mod.ts";
+import type { BackupProblem } from "../../pg/archive/mod.ts";
+import type { HistoryRecord, NamedHbaRule } from "../../pg/cluster/mod.ts";
+import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
+import type { BackupJobJson } from "../backup/schemas.ts";
+import { AGENT_IS_SILENT } from "../ha/responses.ts";
+import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
+import type { MoveRisks } from "../router/queries.ts";
+import { type Examination, type LinkFacts, senderTo } from "./facts.ts";
+import type { ClusterView } from "./status.ts";
+
+const MB = 1024 ** 2;
+const DAY_MS = 86_400_000;
+const MIN_VOTERS = 3;
+/** A standby lags if it is one WAL segment behind, or this long. */
+const MAX_LAG_BYTES = 16 * MB;
+const MAX_LAG_MS = 10_000;
+const LOW_DISK_SHARE = 0.15;
+const FULL_DISK_SHARE = 0.05;
+const BUSY_SHARE = 0.8;
+const MAX_CLOCK_OFFSET_MS = 1000;
+const MIN_OPEN_FILES = 4096;
+/** A routed session has two sockets, and the router has two ports. */
+const FILES_PER_CONNECTION = 4;
+const EXPIRY_WARNING_DAYS = 14;
+/** About half of the age at which PostgreSQL refuses writes. */
+const MAX_XID_AGE = 1_000_000_000;
+/** Whoever comes to work learns of the night's failover. */
+const FAILOVER_SHOWN_MS = DAY_MS;
+const PLANNED_REASONS = [
+  "founding",
+  "switchover",
+  "requested",
+  "restart",
+  "upgrade",
+];
+
+const EXPLAIN = "pgraft ctl explain";
+const HISTORY = "pgraft ctl history";
+const BACKUP_LIST = "pgraft ctl backup list";
+const START_AGENT = "systemctl start pgraft";
+const RESTART_AGENT = "systemctl restart pgraft";
+const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
+const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
+
+/** A member's current state, and whatever has been measured of it. */
+export type MemberFacts = MemberJson & Partial<Examination>;
+
+/** All that the rules read. */
+export interface Facts extends ClusterView {
+  readonly members: readonly MemberFacts[];
+  readonly nowMs: number;
+  /** The changes of primary, oldest first. */
+  readonly history: readonly HistoryRecord[];
+  /** How many standbys may be promoted; null with fewer than two data members. */
+  readonly candidates: number | null;
+  readonly jobs: readonly JobJson[];
+  readonly backupJob: BackupJobJson | null;
+  readonly backupProblems: readonly BackupProblem[];
+  /** Whether the doctor asks. Only it gathers the rest. */
+  readonly isDoctor?: boolean;
+  /** Absent while the cluster's configuration has no rules of its own. */
+  readonly hba?: readonly NamedHbaRule[] | undefined;
+  /** Absent if the primary did not answer. */
+  readonly risks?: MoveRisks | undefined;
+}
+
+/** A finding as a rule makes it. Most rules do not know when it began. */
+export type Draft =
+  & Pick<FindingJson, "severity" | "code" | "title" | "text" | "command">
+  & { readonly since_ms?: number };
+
+type Drafts = Iterable<Draft>;
+
+/** The doctor's checks in their order, and the facts that each needs from every member before it may say "ok". */
+export const CHECKS = {
+  members: "state",
+  reachability: "machines",
+  versions: "machines",
+  disks: "machines",
+  clocks: "clocks",
+  limits: "databases",
+  hba: "state",
+  certificates: "machines",
+  slots: "databases",
+  settings: "machines",
+  database: "databases",
+  sessions: "risks",
+  changes: "state",
+  backups: "state",
+} as const;
+
+interface Rule {
+  readonly check: keyof typeof CHECKS;
+  /** Lasting advice about the setup, or what only the doctor's facts show. It does not count for the cluster's health. */
+  readonly onlyDoctor?: true;
+  cluster?(facts: Facts): Drafts;
+  member?(member: MemberFacts, facts: Facts): Drafts;
+}
+
+function drafter(
+  severity: Draft["severity"],
+): (code: string, title: string, text: string, command: string) => Draft {
+  return (code, title, text, command) => ({
+    severity,
+    code,
+    title,
+    text,
+    command,
+  });
+}
+
+/** Does harm now, or at the next failure. */
+const problem = drafter("problem");
+/** Will do harm later, or may be intended. */
+const warning = drafter("warning");
+/** Asks for nothing. */
+const notice = drafter("notice");
+
+/** Within a severity, findings keep this order: a cause such as a full disk comes before the server that it has stopped. */
+export const RULES: readonly Rule[] = [{
+  check: "members",
+  *cluster(facts): Drafts {
+    const { service, sync, members, candidates } = facts;
+    if (lacksMajority(facts)) {
+      const missing = members.filter(isMemberSilent).map(({ name }) => name)
+        .join(", ");
+      yield problem(
+        "no_majority",
+        "there is no majority",
+        `Start ${
+          missing || "the others"
+        }, or mend the network. Waiting loses no commit. ` +
+          "If they run and only this node is cut off, they may take writes: open their pages. " +
+          "If they are lost for good, pgraft recover goes on without them, and can lose commits",
+        START_AGENT,
+      );
+    } else if (
+      service ? !service.writable : members.some(({ kind }) => kind === "data")
+    ) {
+      yield problem(
+        "not_writable",
+        "clients can't write",
+        `${service?.text ?? "There is no database yet"}. ${
+          service?.next ?? "pgraft works on it"
+        }`,
+        EXPLAIN,
+      );
+    } else if (sync?.degraded) {
+      yield problem(
+        "degraded",
+        "commits wait for no standby",
+        "New commits are only on the primary's disk until a standby is back",
+        EXPLAIN,
+      );
+    } else if (candidates === 0) {
+      yield warning(
+        "no_candidate",
+        "no standby may become the primary",
+        "Each is down, in maintenance or tagged nofailover, so a primary that is lost is not replaced",
+        EXPLAIN,
+      );
+    }
+  },
+}, {
+  check: "disks",
+  *member({ name, disks = [], server }): Drafts {
+    // Directories on one disk get one finding.
+    const told = new Set<string>();
+    for (const { path, usage } of disks) {
+      if (usage === null) continue;
+      const { freeBytes, sizeBytes } = usage;
+      const free = `${megabytes(freeBytes)} of ${megabytes(sizeBytes)} free`;
+      if (told.has(free)) continue;
+      const title = `a disk of ${name} ${
+        freeBytes < MB ? "is full" : "runs out of space"
+      }`;
+      const text =
+        `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
+      if (freeBytes < LOW_DISK_SHARE * sizeBytes) {
+        told.add(free);
+        yield (freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
+          "disk",
+          title,
+          `${text}. Enlarge the disk, or see what fills it`,
+          `du -xh --max-depth=2 ${commandWord(`${path}/`)}`,
+        );
+      } else if (
+        path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)
+      ) {
+        yield warning(
+          "disk",
+          title,
+          `${text}, which is less than max_wal_size. Enlarge the disk, or`,
+          "pgraft ctl config set max_wal_size=SIZE",
+        );
+      }
+    }
+  },
+}, {
+  check: "database",
+  *member(member, { primary }): Drafts {
+    const { id, server } = member;
+    // The standbys have the same catalog.
+    if (!server || id !== primary?.id) return;
+    if (server.oldestXidAge > MAX_XID_AGE) {
+      yield problem(
+        "wraparound",
+        "transaction IDs run out",
+        `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; near 2 billion PostgreSQL refuses writes`,
+        `vacuumdb ${clientOptions(member)} --all`,
+      );
+    }
+    if (server.isArchiveFailing) {
+      yield problem(
+        "archive_command",
+        "archive_command fails",
+        "Its archive lacks the newest commits. Archiving fails, so WAL piles up",
+        serverLog(id),
+      );
+    }
+  },
+}, {
+  check: "limits",
+  *member({ name, server }): Drafts {
+    if (!server) return;
+    const { connections, connectionLimit, maxConnections } = server;
+    if (connections < BUSY_SHARE * connectionLimit) return;
+    yield (connections >= connectionLimit ? problem : warning)(
+      "connections",
+      `connections run out on ${name}`,
+      `At the limit, new clients are refused. ${connections} of ${connectionLimit} connections are in use`,
+      doubleParameter("max_connections", maxConnections),
+    );
+  },
+}, {
+  check: "slots",
+  *member(member, { primary }): Drafts {
+    const title = `a replication slot on ${member.name} holds WAL back`;
+    const danger =
+      "That WAL takes disk space. If you drop a slot, its reader must start over";
+    for (const slot of member.server?.slots ?? []) {
+      const { name, managed, active } = slot;
+      // Nobody reads a copy, and only PostgreSQL can drop it.
+      if (slot.isCopy) continue;
+      // Only on the primary does a member need its slot while it is not connected.
+      if (managed && !active && member.id !== primary?.id) continue;
+      const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
+      // PostgreSQL allows only letters, digits and underscores in the name.
+      const drop = `psql ${
+        clientOptions(member)
+      } -d postgres -c "select pg_drop_replication_slot('${name}')"`;
+      if (slot.wal_status === "lost") {
+        yield problem(
+          "slot_lost",
+          `a replication slot on ${member.name} is lost`,
+          `The slot ${name} has lost WAL that its reader needs`,
+          managed ? KEEP_SIZE : drop,
+        );
+      } else if (!managed && !active) {
+        yield warning(
+          "slot",
+          title,
+          `${danger}. Nobody reads the slot ${name}, which ${keeps}. If its reader is gone for good`,
+          drop,
+        );
+      } else if (slot.retained_bytes > (slot.safe_bytes ?? Infinity)) {
+        yield warning(
+          "slot",
+          title,
+          `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or`,
+          KEEP_SIZE,
+        );
+      }
+    }
+  },
+}, {
+  check: "certificates",
+  *member({ name, nowMs = 0, certificates = [] }): Drafts {
+    for (const { path, expiresAtMs } of certificates) {
+      const days = (expiresAtMs - nowMs) / DAY_MS;
+      if (days > EXPIRY_WARNING_DAYS) continue;
+      const left = days < 2
+        ? `${Math.ceil(24 * days)} h`
+        : `${Math.floor(days)} days`;
+      yield (days > 0 ? warning : problem)(
+        days < 1 ? "certificate_ends" : "certificate",
+        `a certificate of ${name} ${
+          days > 0 ? `expires in ${left}` : "has expired"
+        }`,
+        `Connections fail after its end. Replace it and its key; that needs no restart. ${path} ${
+          days > 0 ? "expires" : "expired"
+        } at ${new Date(expiresAtMs).toISOString()}`,
+        `cp NEW_CERTIFICATE ${commandWord(path)}`,
+      );
+    }
+  },
+}, {
+  // One cause gives one finding: only the first that applies to a member is reported.
+  check: "members",
+  *member(member, facts): Drafts {
+    const { id, name, kind, role, state, trouble, failure } = member;
+    if (isMemberSilent(member)) {
+      // Without a majority, one finding names all missing nodes.
+      if (lacksMajority(facts)) return;
+      yield problem(
+        "silent",
+        `pgraft on ${name} does not answer`,
+        failure ?? "Check its machine and its network, and start pgraft there",
+        START_AGENT,
+      );
+    } else if (
+      trouble || !isServing(member) || kind === "data" && role === "none"
+    ) {
+      // While there is no primary, no standby can stream.
+      if (!trouble && facts.primary === null) return;
+      const how = isServing(member)
+        ? trouble ? "is in trouble" : "is starting"
+        : `${state === "failed" ? "has" : "is"} ${state}`;
+      yield problem(
+        "server",
+        `the server of ${name} ${how}`,
+        trouble ?? "It is no copy to count on until it streams",
+        serverLog(id),
+      );
+    } else if (failure && facts.service?.writable !== false) {
+      // The doctor waits much longer for an answer.
+      yield (facts.isDoctor ? problem : warning)(
+        "unmeasured",
+        `the state of ${name} is unknown`,
+        `It can't be measured, so a full disk or a lock there may not be shown. ${failure}`,
+        `pgraft ctl top ${id}`,
+      );
+    }
+  },
+}, {
+  check: "settings",
+  *member({ id, name, config, role_change: hook, maintenance }): Drafts {
+    if (config?.fault) {
+      yield problem(
+        "config",
+        `the server of ${name} refuses the configuration`,
+        config.fault,
+        "pgraft ctl config rollback VERSION",
+      );
+    }
+    if (hook?.trouble) {
+      yield problem(
+        "role_hook",
+        `the role hook of ${name} has failed`,
+        `on_role_change for ${hook.role} ${hook.trouble}`,
+        `pgraft ctl logs ${id}`,
+      );
+    }
+    if (maintenance) {
+      yield notice(
+        "maintenance",
+        `maintenance is on for ${name}`,
+        "It gets no clients, and is never promoted",
+        `pgraft ctl maintenance ${id} off`,
+      );
+    }
+  },
+}, {
+  check: "sessions",
+  *member({ id, name, locks, nowMs = 0 }): Drafts {
+    if (!locks) return;
+    const { sessions, longestMs, database, holder, holderState } = locks;
+    const who = holder
+      ? `Session ${holder} holds the lock, and is ${
+        holderState ?? "running"
+      }. Terminating it rolls its transaction back`
+      : "A prepared transaction or the replay holds the lock";
+    const waits = sessions === 1
+      ? "One session waits"
+      : `${sessions} sessions wait`;
+    yield {
+      ...warning(
+        "locks",
+        `statements on ${name} are blocked by a lock`,
+        `${waits}${database ? ` in the database ${database}` : ""}. ${who}`,
+        holder
+          ? `pgraft ctl terminate ${id} ${holder}`
+          : `pgraft ctl top ${id}`,
+      ),
+      since_ms: nowMs - longestMs,
+    };
+  },
+}, {
+  check: "members",
+  *member(member, facts): Drafts {
+    const { id, name, upstream_id: upstream } = member;
+    const bytes = bytesBehind(member) ?? 0;
+    const lagMs =
+      senderTo(id, memberOf(facts, upstream)?.server)?.replayLagMs ?? 0;
+    if (bytes < MAX_LAG_BYTES && (bytes === 0 || lagMs < MAX_LAG_MS)) return;
+    const time = lagMs < 1000 ? "" : ` and ${Math.round(lagMs / 1000)} s`;
+    const [code, cause] =
+      (member.replay_lag_bytes ?? 0) > (member.lag_bytes ?? 0)
+        ? [
+          "replay_lag",
+          "It has the WAL, but does not replay it fast enough: look for a long query, a paused replay or a slow disk there",
+        ]
+        : [
+          "lag",
+          "The WAL does not arrive fast enough: check its network and its disk",
+        ];
+    yield warning(
+      code,
+      `the standby ${name} lags`,
+      `It is ${
+        formatRoundedBytes(bytes)
+      }${time} behind, so reads there give old data. ${cause}`,
+      `pgraft ctl top ${id}`,
+    );
+  },
+}, {
+  check: "backups",
+  *cluster(facts): Drafts {
+    const { backupProblems, backupJob, primary } = facts;
+    for (const { code, title, text } of backupProblems) {
+      const meanwhile = code === "backup_upload" && primary
+        ? `. ${
+          nameOf(facts, primary.id)
+        } uploads it, and the members keep it on their disks meanwhile`
+        : "";
+      yield problem(code, title, text + meanwhile, BACKUP_LIST);
+    }
+    if (backupJob === null) return;
+    yield notice(
+      "backup_job",
+      `a ${backupJob.kind === "test" ? "test restore" : "backup"} is under way`,
+      backupJob.text || "It waits for a member",
+      BACKUP_LIST,
+    );
+  },
+}, {
+  check: "changes",
+  *cluster(facts): Drafts {
+    const recent = facts.history.filter(({ grantedAtMs }) =>
+      grantedAtMs !== null && facts.nowMs - grantedAtMs < FAILOVER_SHOWN_MS
+    );
+    // A later change that lost nothing must not hide one that may have.
+    const record = recent.findLast(({ possibleLoss }) => possibleLoss) ??
+      recent.findLast(({ reason, openedAtMs }) =>
+        openedAtMs !== null && !PLANNED_REASONS.includes(reason)
+      );
+    if (!record) return;
+    const { from, to, detail, gapMs, possibleLoss } = record;
+    const [before, after] = [nameOf(facts, from), nameOf(facts, to)];
+    const back = memberOf(facts, from)?.state === "streaming"
+      ? ` By now ${before} is back as a standby.`
+      : "";
+    const pause = gapMs === null
+      ? ""
+      : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
+    const text = `${detail}.${pause}${back}`;
+    const draft = possibleLoss === null
+      ? notice(
+        "failover",
+        from === to
+          ? `the primary ${after} was restarted after a failure`
+          : `there was a failover from ${before} to ${after}`,
+        `${text} No acknowledged commit was lost`,
+        HISTORY,
+      )
+      : warning(
+        "failover",
+        `the failover to ${after} may have lost commits`,
+        `${text} The last commits of ${before} may be missing, because ${possibleLoss}`,
+        HISTORY,
+      );
+    yield { ...draft, since_ms: record.lostAtMs };
+  },
+}, {
+  check: "changes",
+  *cluster({ history, nowMs, patience, jobs }): Drafts {
+    const damaged = history.findLast(({ damage, lostAtMs }) =>
+      damage !== null && nowMs - lostAtMs < FAILOVER_SHOWN_MS
+    );
+    if (damaged) {
+      yield {
+        ...warning(
+          "damage",
+          "a disk has lost writes",
+          `${damaged.damage}. That copy is replaced by a clone. Check the disk before you trust it again`,
+          HISTORY,
+        ),
+        since_ms: damaged.lostAtMs,
+      };
+    }
+    if (patience) {
+      yield warning(
+        "patience",
+        "failovers repeat, so the cluster is more patient",
+        `${patience}. Look for what makes all nodes slow, or raise stall_timeout`,
+        HISTORY,
+      );
+    }
+    for (const { kind, state, at_ms: atMs, what, text, author } of jobs) {
+      if (state !== "running" && state !== "waiting") continue;
+      const isLater = state === "waiting" && atMs !== null;
+      yield notice(
+        "job",
+        `a ${kind} is ${isLater ? "scheduled" : "under way"}`,
+        isLater
+          ? `${author} scheduled "${what}" for ${new Date(atMs).toISOString()}`
+          : text || what,
+        "pgraft ctl schedule",
+      );
+    }
+  },
+}, {
+  check: "settings",
+  *cluster({ paused, members }): Drafts {
+    if (paused) {
+      yield problem(
+        "paused",
+        "failover is paused",
+        "A primary that is lost is not replaced",
+        "pgraft ctl resume",
+      );
+    }
+    const pending = new Set(
+      members.flatMap(({ config }) => config?.pending_restart ?? []),
+    );
+    if (pending.size === 0) return;
+    yield notice(
+      "restart",
+      "settings wait for a restart",
+      [...pending].join(", "),
+      "pgraft ctl restart --pending",
+    );
+  },
+}, {
+  check: "members",
+  onlyDoctor: true,
+  *cluster({ members, service, sync }): Drafts {
+    if (service?.writable === false || sync?.degraded) return;
+    if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
+      yield warning(
+        "few_voters",
+        "no node may fail",
+        "There are fewer than three voters. Add a node or a witness",
+        "pgraft ctl join-token",
+      );
+    } else if (service?.spare_nodes === 0 && members.every(isServing)) {
+      yield warning("no_spare", "no node may fail", service.text, EXPLAIN);
+    }
+  },
+}, {
+  check: "reachability",
+  onlyDoctor: true,
+  *member({ name, links = [] }, facts): Drafts {
+    const all = facts.members.flatMap((one) => one.links ?? []);
+    for (const { to, port, address, error } of links) {
+      const other = memberOf(facts, to);
+      // A member or a PostgreSQL that is down has its own finding.
+      const isUp = (port === "Raft" ? other?.links : other?.server) ||
+        all.some((one) =>
+          one.to === to && one.port === port && one.error === null
+        );
+      if (error === null || !isUp) continue;
+      const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ??
+        {};
+      yield problem(
+        "unreachable",
+        `${name} can't reach ${port} on ${other?.name}`,
+        `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
+        `nc -zv ${commandWord(host)} ${number}`,
+      );
+    }
+  },
+}, {
+  check: "versions",
+  onlyDoctor: true,
+  *member({ id, name, version, postgresql_version: server }, facts): Drafts {
+    const newestAgent = newestOf(facts, "version");
+    if (version && version !== newestAgent) {
+      yield warning(
+        "old_pgraft",
+        `pgraft on ${name} is behind`,
+        `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then`,
+        RESTART_AGENT,
+      );
+    }
+    if (!server) return;
+    const [newest, fixedIn] = [
+      newestOf(facts, "postgresql_version"),
+      syncRaceFixedIn(server),
+    ];
+    if (fixedIn !== null) {
+      yield problem(
+        "unsafe_postgresql",
+        `PostgreSQL on ${name} has a known defect`,
+        `PostgreSQL ${server} can lose acknowledged commits at its start. Install ${fixedIn} or later, then`,
+        `pgraft ctl restart ${id}`,
+      );
+    } else if (server !== newest) {
+      yield warning(
+        "old_postgresql",
+        `PostgreSQL on ${name} is behind`,
+        `It runs PostgreSQL ${server}, and another member ${newest}. Install that, then`,
+        `pgraft ctl restart ${id}`,
+      );
+    }
+  },
+  *cluster(facts): Drafts {
+    const newest = newestOf(facts, "postgresql_version");
+    const text = newest && endOfLifeWarning(parseInt(newest, 10));
+    if (text) {
+      yield warning(
+        "end_of_life",
+        "PostgreSQL needs an upgrade",
+        text,
+        "pgraft upgrade --help",
+      );
+    }
+  },
+}, {
+  // A directory is also missing before a clone, and the agent reports a disk that hangs.
+  check: "disks",
+  onlyDoctor: true,
+  *member({ name, disks = [] }): Drafts {
+    for (const { path, usage } of disks) {
+      if (usage) continue;
+      yield warning(
+        "disk_unknown",
+        `a disk of ${name} can't be measured`,
+        `${path} is missing, or its disk does not answer`,
+        `df -h ${commandWord(path)}`,
+      );
+    }
+  },
+}, {
+  check: "clocks",
+  onlyDoctor: true,
+  *member({ id, name, links = [] }, facts): Drafts {
+    for (const link of links) {
+      const { to, clock } = link;
+      // A pair gets one finding.
+      const isTold = to < id &&
+        memberOf(facts, to)?.links?.some((back) =>
+          back.to === id && isClockOff(back)
+        );
+      if (!clock || !isClockOff(link) || isTold) continue;
+      const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${
+        clock.aheadMs > 0 ? "behind" : "ahead of"
+      }`;
+      yield warning(
+        "clock",
+        `the clock of ${name} is ${offset} that of ${nameOf(facts, to)}`,
+        "So now() jumps at a failover. On both machines",
+        "timedatectl set-ntp true",
+      );
+    }
+  },
+}, {
+  check: "limits",
+  onlyDoctor: true,
+  *member({ name, maxOpenFiles, server }): Drafts {
+    const needed = Math.max(
+      MIN_OPEN_FILES,
+      FILES_PER_CONNECTION * (server?.maxConnections ?? 0),
+    );
+    if (maxOpenFiles && maxOpenFiles < needed) {
+      yield warning(
+        "open_files",
+        `${name} may run out of files`,
+        `It may open only ${maxOpenFiles} files. Set LimitNOFILE to ${needed} or more`,
+        "systemctl edit pgraft && systemctl restart pgraft",
+      );
+    }
+    if (!server || server.slots.length < BUSY_SHARE * server.maxSlots) return;
+    yield warning(
+      "slot_count",
+      `replication slots run out on ${name}`,
+      `${server.slots.length} of ${server.maxSlots} replication slots are in use`,
+      doubleParameter("max_replication_slots", server.maxSlots),
+    );
+  },
+}, {
+  // A rule's text may hold a password, so findings only name it.
+  check: "hba",
+  onlyDoctor: true,
+  *cluster({ hba }): Drafts {
+    if (!hba) return;
+    const rules = hba.flatMap(({ name, rule }) =>
+      parseHba(rule).map((parsed) => ({ name, ...parsed }))
+    );
+    if (rules.every(({ method }) => method === "reject")) {
+      yield warning(
+        "hba_closed",
+        "clients can't log in",
+        "No rule lets a client in over TCP",
+        `pgraft ctl hba add NAME ${HBA_MODEL}`,
+      );
+    }
+    let catchAll: string | null = null;
+    for (const { name, type, databases, users, address, method } of rules) {
+      const unsafe = `the rule ${name} is unsafe`;
+      const replace = `pgraft ctl config set ${
+        commandWord(`hba.${name}`)
+      }=${HBA_MODEL}`;
+      // "all" does not match replication connections.
+      if (
+        catchAll !== null &&
+        databases.every(({ text }) => text !== "replication")
+      ) {
+        yield warning(
+          "hba_unused",
+          `the rule ${name} never applies`,
+          `${catchAll} comes first and matches everybody`,
+          `pgraft ctl hba remove ${commandWord(name)}`,
+        );
+      } else if (method === "trust") {
+        yield isOwnMachine(address)
+          ? warning(
+            "hba_trust",
+            unsafe,
+            "It lets every user of a member's machine in without a password",
+            replace,
+          )
+          : problem(
+            "hba_trust",
+            unsafe,
+            "It lets other machines in without a password",
+            replace,
+          );
+      } else if (method === "password" && type !== "hostssl") {
+        yield warning(
+          "hba_password",
+          unsafe,
+          "It has passwords sent in clear text",
+          replace,
+        );
+      }
+      const isForAll = [databases, users].every((tokens) =>
+        tokens.some(({ text, isQuoted }) => text === "all" && !isQuoted)
+      );
+      if (type === "host" && address.kind === "all" && isForAll) {
+        catchAll ??= name;
+      }
+    }
+  },
+}, {
+  check: "certificates",
+  onlyDoctor: true,
+  *member({ name, withoutTls = [] }): Drafts {
+    if (withoutTls.length === 0) return;
+    const sections = withoutTls.map((one) => `[${one}]`).join(", ");
+    yield warning(
+      "no_tls",
+      `other machines reach ${name} without TLS`,
+      `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/security.md, then`,
+      RESTART_AGENT,
+    );
+  },
+}, {
+  check: "slots",
+  onlyDoctor: true,
+  *member(member, facts): Drafts {
+    const { id, name, server } = member;
+    if (!server) return;
+    const primary = memberOf(facts, facts.primary?.id);
+    for (const slot of primary?.server?.slots ?? []) {
+      if (!slot.isUsable || slot.isFailover === null) continue;
+      const title = `the logical slot ${slot.name} is at risk on ${name}`;
+      if (slot.isFailover) {
+        if (
+          server.slots.some((one) =>
+            one.name === slot.name && one.isUsable && one.isFailover
+          )
+        ) continue;
+        yield warning(
+          "slot_copy",
+          title,
+          `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
+          serverLog(id),
+        );
+      } else if (member === primary) {
+        const database = slot.database?.replaceAll(/['\\]/g, "\\$&");
+        const target = commandWord(`dbname='${database}' replication=database`);
+        yield warning(
+          "slot_failover",
+          title,
+          `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run`,
+          `psql ${
+            clientOptions(member)
+          } -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
+        );
+      }
+    }
+  },
+  *cluster({ members }): Drafts {
+    if (!members.some(({ server }) => server?.isSlotWalUnlimited)) return;
+    yield warning(
+      "slot_unlimited",
+      "slots keep WAL without a limit",
+      "So a member that is down can fill the others' disks",
+      KEEP_SIZE,
+    );
+  },
+}, {
+  check: "settings",
+  onlyDoctor: true,
+  *member({ name, settings }): Drafts {
+    if (settings?.["api.trust_loopback"] !== "true") return;
+    yield warning(
+      "trust_loopback",
+      `${name} trusts its machine`,
+      "Every program there may operate the cluster. Remove trust_loopback from [api], then",
+      RESTART_AGENT,
+    );
+  },
+  *cluster({ sync }): Drafts {
+    if (sync?.mode !== "off") return;
+    yield warning(
+      "asynchronous",
+      "replication is asynchronous",
+      "So a failover may lose commits",
+      "pgraft ctl mode quorum",
+    );
+  },
+}, {
+  check: "database",
+  onlyDoctor: true,
+  *member(member, { primary }): Drafts {
+    if (member.id !== primary?.id) return;
+    for (const { role, database } of member.weakCommits ?? []) {
+      const who = (role === null ? "all" : quoteIdentifier(role)) +
+        (database === null ? "" : ` in database ${quoteIdentifier(database)}`);
+      yield warning(
+        "weak_commits",
+        `synchronous_commit is lowered for ${who}`,
+        "So a failover may lose those commits",
+        `psql ${clientOptions(member)} -d postgres -c ${
+          commandWord(`alter role ${who} reset synchronous_commit`)
+        }`,
+      );
+    }
+  },
+}, {
+  check: "sessions",
+  onlyDoctor: true,
+  *cluster({ risks }): Drafts {
+    if (!risks) return;
+    for (const { database, reason, text } of risks.obstacles) {
+      yield warning(
+        "sessions_end",
+        `a switchover ends every session of the database ${database}`,
+        `It ${text}. If that is needless, declare it`,
+        reason === "computed_setting"
+          ? "pgraft ctl config set pgraft.session_settings=NAMES pgraft.session_settings_complete=on"
+          : "pgraft ctl config set pgraft.stateless=NAMES",
+      );
+    }
+    for (const { database, relation, bytes, cache } of risks.unlogged) {
+      if (cache) continue;
+      yield warning(
+        "unlogged",
+        `${relation} in the database ${database} is unlogged`,
+        `It has ${
+          formatRoundedBytes(bytes)
+        }. A change of primary empties it, and ends the sessions that could use it. Make it logged, or if it is a cache, say so`,
+        "pgraft ctl config set pgraft.unlogged_caches=NAMES",
+      );
+    }
+    const skipped = risks.unexamined.map(({ database }) => database);
+    if (risks.next) skipped.push(`those from ${risks.next} on`);
+    if (skipped.length === 0) return;
+    yield warning(
+      "unexamined",
+      "some databases were not examined",
+      skipped.join(", "),
+      "pgraft ctl switchover --dry-run",
+    );
+  },
+}];
+
+function lacksMajority({ service, has_quorum }: Facts): boolean {
+  return service ? service.code === "no_majority" : !has_quorum;
+}
+
+function memberOf(
+  { members }: Facts,
+  id?: number | null,
+): MemberFacts | undefined {
+  return members.find((one) => one.id === id);
+}
+
+/** A member's name, also after its removal. */
+function nameOf(facts: Facts, id: number): string {
+  return memberOf(facts, id)?.name ?? `node ${id}`;
+}
+
+export function isServing({ state }: MemberJson): boolean {
+  return state === "running" || state === "streaming";
+}
+
+/** How far a streaming standby's replay is behind the primary; null for other members. */
+export function bytesBehind(member: MemberJson): number | null {
+  const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } =
+    member;
+  return state === "streaming" && unsent !== null
+    ? unsent + (unplayed ?? 0)
+    : null;
+}
+
+/** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
+export function isMemberSilent({ state, trouble }: MemberJson): boolean {
+  return trouble === undefined
+    ? state === "stopped"
+    : trouble === AGENT_IS_SILENT;
+}
+
+/** Whether two clocks differ by more than the network's delay explains. */
+function isClockOff({ clock }: LinkFacts): boolean {
+  return clock !== undefined &&
+    Math.abs(clock.aheadMs) - clock.roundTripMs / 2 > MAX_CLOCK_OFFSET_MS;
+}
+
+function isOwnMachine(address: HbaAddress): boolean {
+  if (address.kind !== "network") return address.kind === "samehost";
+  const { address: bytes, mask } = address;
+  const loopback = bytes.length === 4 ? [127] : [...new Uint8Array(15), 1];
+  return loopback.every((byte, at) => bytes[at] === byte && mask[at] === 255);
+}
+
+function newestOf(
+  { members }: Facts,
+  field: "version" | "postgresql_version",
+): string | undefined {
+  return members.flatMap((one) => one[field] ?? []).sort((a, b) =>
+    b.localeCompare(a, "en", { numeric: true })
+  )[0];
+}
+
+function megabytes(bytes: number): string {
+  return `${Math.round(bytes / MB)} MB`;
+}
+
+function serverLog(id: number): string {
+  return `pgraft ctl logs ${id} --postgresql`;
+}
+
+function clientOptions(
+  { host = "HOST", port, superuser = "USER" }: MemberFacts,
+): string {
+  return `-h ${commandWord(host)} -p ${port ?? "PORT"} -U ${
+    commandWord(superuser)
+  }`;
+}
+
+function doubleParameter(parameter: string, now: number): string {
+  return `pgraft ctl config set ${parameter}=${
+    2 * now
+  } && pgraft ctl restart --pending`;
+}

@@ -1,0 +1,176 @@
+import {
+  CLUSTER_RESPONSE,
+  type MemberJson,
+} from "../../../server/ha/schemas.ts";
+import type {
+  Examination,
+  ServerFacts,
+  SlotFacts,
+  Vitals,
+} from "../../../server/health/facts.ts";
+import { withMeasurements } from "../../../server/health/findings.ts";
+import type { Facts } from "../../../server/health/rules.ts";
+import type { ClusterView } from "../../../server/health/status.ts";
+import { sampleOf } from "./api/sample_kit.ts";
+
+/** The time of all facts. */
+export const FACTS_MS = 1_800_000_000_000;
+
+/** A replication slot that is being read. */
+export const SAMPLE_SLOT: SlotFacts = {
+  name: "s",
+  type: "physical",
+  database: null,
+  managed: false,
+  active: true,
+  wal_status: "reserved",
+  restart_lsn: "0/1",
+  retained_bytes: 0,
+  safe_bytes: 1024 ** 3,
+  isTemporary: false,
+  isFailover: null,
+  isCopy: false,
+  isUsable: true,
+};
+
+const SERVER: ServerFacts = {
+  startedAtMs: 0,
+  version: 170010,
+  replayedAtMs: null,
+  isReplayPaused: false,
+  senders: [],
+  sessions: 5,
+  connections: 5,
+  connectionLimit: 95,
+  maxConnections: 100,
+  mayWaitForLock: false,
+  slots: [SAMPLE_SLOT],
+  maxSlots: 10,
+  isSlotWalUnlimited: false,
+  maxWalBytes: 1024 ** 3,
+  nextXid: 1,
+  oldestXidAge: 9,
+  isArchiveFailing: false,
+};
+
+/** How a cluster differs from a healthy one whose primary is n1. */
+export interface FactsChange extends
+  Partial<
+    Pick<
+      Facts,
+      | "nowMs"
+      | "history"
+      | "candidates"
+      | "jobs"
+      | "backupProblems"
+      | "isDoctor"
+    >
+  > {
+  readonly cluster?: Partial<ClusterView>;
+  readonly ids?: readonly number[];
+  readonly postgres?: string;
+  readonly hba?: readonly string[];
+  /** Of the standby n2. */
+  readonly member?: Partial<MemberJson>;
+  /** What the primary has measured. */
+  readonly measured?: Partial<Examination>;
+  readonly server?: Partial<ServerFacts>;
+}
+
+/** What a member measures, for its vitals and for the doctor. */
+export function measuredWith(
+  { measured, server }: FactsChange = {},
+): Examination & Vitals {
+  return {
+    version: "0.10.0",
+    system: "",
+    nowMs: FACTS_MS,
+    superuser: "postgres",
+    settings: {},
+    disks: [],
+    maxOpenFiles: 65536,
+    certificates: [],
+    withoutTls: [],
+    links: [],
+    weakCommits: [],
+    server: { ...SERVER, ...server },
+    locks: null,
+    failure: null,
+    commits: { writesPerSecond: 99.6, localCommitMs: 1 },
+    router: null,
+    ...measured,
+  };
+}
+
+/** A row of `pg_stat_replication` for a member. */
+export function senderWith(
+  id: number,
+  flushLagMs: number,
+  replayLagMs: number | null,
+): ServerFacts["senders"][number] {
+  return {
+    usename: null,
+    application_name: `pgraft_${id}_1_1`,
+    client_addr: null,
+    state: "streaming",
+    sync_state: "quorum",
+    sync_priority: 1,
+    flushLagMs,
+    replayLagMs,
+  };
+}
+
+/** Builds the facts of a cluster, by default of three members. */
+export function factsWith(change: FactsChange = {}): Facts {
+  const {
+    cluster,
+    ids = [1, 2, 3],
+    postgres = "17.10",
+    hba = ["host all all all scram-sha-256"],
+    member,
+    measured,
+    server,
+    ...rest
+  } = change;
+  const standby = {
+    role: "standby",
+    state: "streaming",
+    upstream_id: 1,
+    lag_bytes: 0,
+  };
+  const view = sampleOf(CLUSTER_RESPONSE, {
+    has_quorum: true,
+    leader_id: 1,
+    service: { code: "writable", writable: true, spare_nodes: 1 },
+    primary: { id: 1 },
+    sync: { mode: "quorum", standbys: [2, 3], required: 1 },
+    backup: { text: "Restorable to 3 s ago, tested 2 days ago", problems: [] },
+    members: ids.map((id) => ({
+      id,
+      name: `n${id}`,
+      postgresql_version: postgres,
+      trouble: null,
+      ...id === 1 ? { role: "primary", state: "running" } : standby,
+      ...id === 2 && member,
+    })),
+    ...cluster,
+  });
+  const own = measuredWith({
+    ...measured && { measured },
+    ...server && { server },
+  });
+  return {
+    ...view,
+    members: view.members.map((one) =>
+      withMeasurements(one, one.id === 1 ? own : measuredWith())
+    ),
+    nowMs: FACTS_MS,
+    history: [],
+    candidates: 2,
+    jobs: [],
+    backupJob: null,
+    backupProblems: [],
+    hba: hba.map((rule, at) => ({ name: `r${at}`, rule })),
+    ...rest,
+  };
+}
