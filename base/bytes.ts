@@ -34,7 +34,6 @@ export function finishWriter({ bytes, at }: ByteWriter): Uint8Array {
   return at === bytes.length ? bytes : bytes.slice(0, at);
 }
 
-/** Writes one byte. */
 export function writeByte(writer: ByteWriter, value: number): void {
   const at = reserveBytes(writer, 1);
   writer.bytes[at] = value;

@@ -35,7 +35,6 @@ export function isBlockedPort(port: number): boolean {
   return BLOCKED_PORTS.has(port);
 }
 
-/** Options of {@linkcode freePorts}. */
 interface FreePortsOptions {
   /** Picks the candidates. Other processes may search for ports at the same time. */
   readonly random?: Random;
@@ -47,9 +46,7 @@ interface FreePortsOptions {
  * Finds free loopback ports by binding them all before releasing any. Candidates are random, so that concurrent
  * searches find different ports. Ports that `fetch` blocks are skipped.
  *
- * @param count The number of ports.
  * @param options The random source, and ports to skip.
- * @returns The free ports.
  * @throws {Error} When `MAX_TRIES` attempts do not find enough ports.
  */
 export function freePorts(
@@ -118,9 +115,7 @@ export async function connectTo(
 /**
  * Connects and disconnects, to distinguish a dead process from an unresponsive one.
  *
- * @param address The address to probe.
  * @param signal Aborts the probe, with the result `unknown`.
- * @returns The state of the port.
  */
 export async function probePort(
   address: HostPort,

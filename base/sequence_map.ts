@@ -1,4 +1,3 @@
-/** The initial capacity. */
 const INITIAL_CAPACITY = 64;
 /** A larger capacity is released when the map becomes empty. */
 const MAX_IDLE_CAPACITY = 1024;

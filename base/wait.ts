@@ -4,7 +4,6 @@ import { createSequenceMap } from "./sequence_map.ts";
 /** A timer may run a fraction of a millisecond early. */
 const EARLY_MS = 1;
 
-/** The limits of a wait. */
 export interface WaitLimits {
   readonly clock: Clock;
   readonly timeoutMs: number;
@@ -152,7 +151,6 @@ export interface Waker {
   isSleeping(): boolean;
 }
 
-/** Creates a waker. */
 export function createWaker(clock: Clock): Waker {
   let isWoken = false;
   let endSleep: (() => void) | null = null;

@@ -18,7 +18,6 @@ export interface Io {
   err(text: string): Promise<void>;
   /** Reads all of standard input. */
   readInput(): Promise<Uint8Array>;
-  /** Reads all of a file. */
   readFile(path: string): Promise<Uint8Array>;
   /** The environment variables. */
   readonly env: Environment;
@@ -254,7 +253,6 @@ export async function confirmAction(
   }
 }
 
-/** Reads a file that an option names. */
 export function readNamedFile(io: Io, path: string): Promise<Uint8Array> {
   return io.readFile(path).catch((error) => {
     if (error instanceof CommandFailure) throw error;

@@ -53,7 +53,6 @@ export const WRITTEN_FLAGS: SettingFlags = {
     "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
 };
 
-/** Reads {@linkcode WRITTEN_FLAGS}. */
 export function readWrittenFlags(flags: readonly string[]): SettingTexts {
   try {
     return settingsOfFlags(flags);

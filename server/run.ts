@@ -56,7 +56,6 @@ interface SignalState {
 /**
  * Runs a node until a signal stops it: gracefully on the first signal, immediately on the second.
  *
- * @param loaded The configuration and its warnings.
  * @param options The program's version and the configuration loader.
  * @returns The exit code.
  */

@@ -48,12 +48,10 @@ const KEY_TYPE = valueType(
 );
 /** The argument that means standard input. */
 const STANDARD_INPUT = "-";
-/** `--base64` for input. */
 export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption(
   "Decode the input from base64",
 );
 
-/** `--base64` for output. */
 export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption(
   "Print the data as base64",
 );
@@ -102,7 +100,6 @@ function compactedFailure(detail: string): CommandFailure {
   );
 }
 
-/** The options of a watch of keys. */
 export const KEY_WATCH_OPTIONS = {
   exact: flagOption("Watch exactly this key instead of a prefix"),
   from: valueOption(

@@ -158,7 +158,6 @@ export const CTL_OPTIONS = {
 
 type CtlOptions = Values<typeof CTL_OPTIONS>;
 
-/** `--yes`. */
 export const YES_OPTION: OptionSpec<boolean> = flagOption(
   "Skip the confirmation; required if standard input is not a terminal",
   { short: "y" },
@@ -461,7 +460,6 @@ function isNodeName(value: unknown): value is NodeName {
  * Looks a member up by its name. Unless a member has that name, `primary` stands for the primary.
  *
  * @param client The API client.
- * @param name The name.
  * @returns The member's ID.
  * @throws {CommandFailure} When no member or more than one has that name.
  */

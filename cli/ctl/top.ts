@@ -176,7 +176,6 @@ export const TOP_COMMAND: CliCommand = ctlCommand({
   },
 });
 
-/** One of {@linkcode TOP_VIEWS}. */
 type TopView = typeof TOP_VIEWS[number];
 
 /** The cluster at one moment. */

@@ -52,7 +52,6 @@ const WRITER = { connectMs: 250, statementMs: 500, everyMs: 10, retryMs: 25 };
  * Finds free ports that no other demo can choose. Free is not enough: a node binds its ports seconds later, and a
  * killed one leaves them free for a while.
  *
- * @param count The number of ports.
  * @param marks Holds the reservations until its disposal.
  * @param random Picks the candidates.
  */

@@ -49,7 +49,6 @@ export const DEMO_ACTIONS = [
   { key: "q", word: "quit", help: "quit" },
 ] as const;
 
-/** One of {@linkcode DEMO_ACTIONS}, by its word. */
 export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
 
 /** A shorter pause between two rows is not shown as an outage. */
@@ -139,7 +138,6 @@ export function clientReport(screen: DemoScreen): string {
   return `${writeLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
 }
 
-/** Renders the demo's screen. */
 export function renderDemoScreen(
   screen: DemoScreen,
   paint: Paint,

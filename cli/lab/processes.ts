@@ -45,7 +45,6 @@ export function isWithin(path: string | null, directory: string): boolean {
 /**
  * Returns a process's start time. Together with the PID it identifies the process.
  *
- * @param pid The process.
  * @returns The start time in ticks, or null if the process is gone or a zombie.
  */
 export function processStartTime(pid: number): string | null {

@@ -38,7 +38,6 @@ const FETCH_TIMEOUT_MS = 60_000;
 /** After so many tries that brought a copy no further, it is cloned. */
 const MAX_FETCHES_IN_VAIN = 10;
 
-/** A step of one kind. */
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
 /** The durable state of a node without a copy (R3). */

@@ -75,7 +75,6 @@ export async function removeNeedlessWal(
   );
 }
 
-/** Removes the objects of a backup. */
 export async function removeBackupObjects(
   store: ObjectStore,
   id: string,

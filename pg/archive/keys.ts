@@ -66,7 +66,6 @@ export async function listArchivedWal(
   ];
 }
 
-/** The key of a timeline's history. */
 export function historyKey(timeline: number): string {
   return `history/${hex(timeline, 8)}`;
 }
@@ -83,7 +82,6 @@ export async function newestArchivedTimeline(
   );
 }
 
-/** Reads a timeline's history. */
 export async function readArchivedHistory(
   store: ObjectStore,
   timeline: number,

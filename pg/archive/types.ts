@@ -146,7 +146,6 @@ export interface ArchiveState {
   readonly keptKeys: number;
 }
 
-/** A change of the keys. */
 export type KeyChange =
   | {
     readonly type: "keys";

@@ -69,7 +69,6 @@ export async function requireRestoreRoom(
   );
 }
 
-/** Reads the manifest of a plan's backup. */
 export function readPlannedManifest(
   { store, backup }: RestorePlan,
 ): Promise<BackupManifest> {

@@ -7,7 +7,6 @@ import {
   type Transition,
 } from "./types.ts";
 
-/** The default of `stall_timeout`. */
 export const DEFAULT_STALL_TIMEOUT_MS = 5000;
 
 /** The failures in which the primary's machine and its PostgreSQL were alive. */
@@ -64,7 +63,6 @@ export function isStall(reason: EpochEndReason): boolean {
   return STALL_REASONS.includes(reason);
 }
 
-/** The cluster's `stall_timeout`. */
 export function stallTimeoutMs(state: ClusterState): number {
   return newestConfig(state)?.cluster.stallTimeoutMs ??
     DEFAULT_STALL_TIMEOUT_MS;

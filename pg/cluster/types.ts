@@ -106,7 +106,6 @@ export interface MemberTask {
  */
 export type TaskKind = "restart" | "reload" | "reinit" | "password";
 
-/** The outcome of a task. */
 export interface TaskOutcome {
   readonly done: boolean;
   /** The reason for a failure; empty on success. */

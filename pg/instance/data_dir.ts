@@ -49,7 +49,6 @@ const PAGE_HEADER_BYTES = 24;
 const SEQUENCE_MAGIC = 0x1717;
 const MAX_PAGE_BYTES = 32 * 1024;
 
-/** Logs a message. */
 export type InstanceLog = (
   level: "debug" | "info" | "warning" | "error",
   message: string,

@@ -184,7 +184,6 @@ export class MemberLogins {
   }
 }
 
-/** Returns the roles that changed. */
 async function changeRoles(
   group: string,
   members: ReplicationRoles,
@@ -221,9 +220,7 @@ async function changeRoles(
   return changed;
 }
 
-/**
- * Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect.
- */
+/** Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect. */
 async function stopPosing(
   group: string,
   run: RunSql,

@@ -96,7 +96,6 @@ export async function killProcessesIn(directory: string): Promise<void> {
   await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(directory).length === 0);
 }
 
-/** The environment of children. */
 export function childEnvironment(): Record<string, string> {
   const env: Record<string, string> = { LC_ALL: "C", HOME: "/" };
   for (const name of PASSED_ON) {
@@ -232,7 +231,6 @@ export function listTitles(dataDir: string): TitledProcess[] {
   return pidsIn(dataDir).map((pid) => ({ pid, title: titleOf(pid) }));
 }
 
-/** The helper processes of one kind. */
 export function helpersAmong(
   processes: readonly TitledProcess[],
   kind: "startup" | "walreceiver",

@@ -141,7 +141,6 @@ interface ReplicationView {
 
 /** An owned setting whose value differs from the rendered one. */
 export interface Drift {
-  /** Its name. */
   readonly name: string;
   /** What was rendered last. */
   readonly expected: string;

@@ -235,10 +235,7 @@ function hex(value: number): string {
 /**
  * Returns PostgreSQL's file name of a WAL segment.
  *
- * @param timeline The timeline.
- * @param segment The number.
  * @param segmentBytes The WAL segment size.
- * @returns Its name.
  */
 export function walSegmentName(
   timeline: number,

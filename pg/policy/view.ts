@@ -195,9 +195,7 @@ export interface RenderedState {
   readonly hba: "closed" | "closing" | "open" | null;
   /** The number of the sync rule in `synchronous_standby_names`; 0 for the placeholder. */
   readonly rule: number | null;
-  /**
-   * The configured upstream, with the epoch in the `application_name`; also null if none is configured.
-   */
+  /** The configured upstream, with the epoch in the `application_name`; also null if none is configured. */
   readonly upstream: UpstreamMember | null;
 }
 

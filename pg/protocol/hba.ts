@@ -503,9 +503,7 @@ export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
 /**
  * Whether an address is in a network.
  *
- * @param address The address.
  * @param network Any address of the network.
- * @param mask The network's mask.
  */
 export function isInNetwork(
   address: Uint8Array,

@@ -39,7 +39,6 @@ function isType(text: string): text is SqlType {
  * Parses a list of arguments or columns.
  *
  * @param text Such as `id integer, port integer = 5432`.
- * @returns The fields.
  * @throws {TypeError} When a type is unknown.
  *
  * @example Usage

@@ -20,7 +20,6 @@ const NOTHING_HAPPENED =
 /** The maximum length of a hex-encoded call that is sent in the startup packet. */
 const MAX_STARTUP_CALL_LENGTH = 60_000;
 
-/** A file of the extension. */
 interface ExtensionFile {
   readonly name: string;
   readonly text: string;

@@ -41,7 +41,6 @@ const MAX_SAVES_PER_ROUND = 16;
 const FREE_BYTES = { toGrow: 512 * 1024 ** 2, toStay: 256 * 1024 ** 2 };
 const SAVED_NAME = /^\d+-([0-9A-F]{24})$/;
 
-/** The range of a whole segment of a copy's history. */
 export function wholeSegmentOf(
   { history, segmentBytes }: ServingCopy,
   segment: number,

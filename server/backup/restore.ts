@@ -125,7 +125,6 @@ function describeTarget(to: RestoreTarget): string {
 /**
  * Finds the way to a state in a target. A target has one archive for each founding and each major version.
  *
- * @param access The target.
  * @param keys Those that prove its objects, oldest first.
  * @param choice The state.
  * @throws {Error} If no archive has that state, or several have. It says what would work.

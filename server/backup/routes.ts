@@ -191,7 +191,6 @@ function deleteRoute(ha: Ha): Route {
   });
 }
 
-/** The routes of backups. */
 export function backupRoutes(ha: Ha): Route[] {
   return [
     defineRoute({

@@ -154,7 +154,6 @@ export type MetricRow<S> = readonly [
   ) => number | boolean | null | undefined | readonly MetricSample[],
 ];
 
-/** Makes metrics of one type from rows. */
 export function metricsOfRows<S>(
   prefix: string,
   type: CollectedMetric<S>["type"],

@@ -533,7 +533,6 @@ interface RamdRoute<S extends v.GenericSchema, B> {
   ) => NoInfer<JsonOf<S> | Promise<JsonOf<S>>>;
 }
 
-/** Creates one of ramd's routes. */
 export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
   { path, access, summary, body, response, run }: RamdRoute<S, B>,
 ): Route {

@@ -56,7 +56,6 @@ interface ParameterDifference {
   readonly to: string | null;
 }
 
-/** Returns the current configuration. */
 export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
   if (!newest) throw new Problem("conflict", "There is no database yet");

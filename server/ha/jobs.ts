@@ -33,7 +33,6 @@ export type JobAction =
 /** Restarts the members that meet all conditions when the job starts. */
 export interface RestartAction {
   readonly kind: "restart";
-  /** Null for all. */
   readonly nodes: readonly number[] | null;
   readonly role: "primary" | "standby" | null;
   readonly pending: boolean;

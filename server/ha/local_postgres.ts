@@ -110,7 +110,6 @@ export async function findSharedPostgres(
  * Finds a node's PostgreSQL binaries: in `bin_dir`, else the newest in the usual locations, else from npm. A
  * configured version, or that of existing data, takes precedence.
  *
- * @param config The node's configuration.
  * @param makeDirectory Makes the node's directory; called before anything is copied into it.
  * @returns The programs.
  * @throws {InstanceError} If there are none, with advice.
@@ -181,7 +180,6 @@ interface AdoptionReport {
 /**
  * Reports what adopting this node's database would change. Changes nothing and starts nothing.
  *
- * @param config The node's configuration.
  * @returns The check list.
  */
 export async function reportAdoption(
@@ -218,9 +216,7 @@ export async function reportAdoption(
 /**
  * Builds the options of a node's PostgreSQL instance.
  *
- * @param config The node's configuration.
  * @param found The binaries and the logger.
- * @returns The options of its instance.
  */
 export function instanceOptions(
   config: NodeConfig,
@@ -353,7 +349,6 @@ export interface SettingFault {
  * Validates the configured parameters and pg_hba rules with PostgreSQL's binaries. Downloads nothing and touches no
  * data.
  *
- * @param config The node's configuration.
  * @returns The rejected settings; empty if PostgreSQL is not managed or not installed yet.
  */
 export async function validatePostgresSettings(
@@ -407,7 +402,6 @@ export interface LocalPostgres {
 /**
  * Finds this node's PostgreSQL and runs the startup checks, before anything is changed.
  *
- * @param config The node's configuration.
  * @param makeDirectory Creates the node's directory, which holds the instance's run directory. It is called after the
  * checks that do not need it.
  * @returns The instance; null where PostgreSQL is not managed.

@@ -406,7 +406,6 @@ export async function proposeRequest(
  * Waits until the locally applied state meets a condition.
  *
  * @param ha The node's high availability service.
- * @param timeoutMs The timeout.
  * @param holds The condition.
  * @returns The state then, or at the deadline.
  */

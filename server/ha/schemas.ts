@@ -28,7 +28,6 @@ export const TAGS_RESPONSE = responseSchema("All tags of the member", {
   tags: TAGS,
 });
 
-/** The synchronous mode. */
 const SYNC_MODE_SCHEMA = v.picklist(["quorum", "strict", "off"]);
 
 /** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */

@@ -8,7 +8,6 @@ const MAX_ROWS = 5000;
 const CONNECT_TIMEOUT_MS = 3000;
 const STATEMENT_TIMEOUT_MS = 20_000;
 
-/** A change of users or databases. */
 export type CatalogChange =
   | {
     readonly kind: "create_user";

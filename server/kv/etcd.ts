@@ -63,14 +63,12 @@ import { KV } from "./state.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
-/** The fields of a deletion. */
 const ETCD_DELETE_FIELDS = {
   key: KEY_FIELD,
   range_end: BYTES_FIELD,
   prev_kv: BOOLEAN_FIELD,
 };
 
-/** The fields of a put. */
 const ETCD_PUT_FIELDS = {
   key: KEY_FIELD,
   value: BYTES_FIELD,
@@ -79,7 +77,6 @@ const ETCD_PUT_FIELDS = {
   ignore_value: unsupportedField(false),
   ignore_lease: unsupportedField(false),
 };
-/** The fields of a range. */
 const ETCD_RANGE_FIELDS = {
   key: KEY_FIELD,
   range_end: BYTES_FIELD,
@@ -318,7 +315,6 @@ export function etcdHeader(
   };
 }
 
-/** A record in etcd's JSON. */
 export function recordToEtcd(
   record: KvRecord,
   keysOnly = false,
@@ -369,7 +365,6 @@ const RELATIONS: Readonly<
   NOT_EQUAL: "not_equal",
 };
 
-/** Etcd's transaction route. */
 function etcdTransactionRoutes(node: LocalNode): Route[] {
   return [
     etcdRoute(node, {

@@ -213,7 +213,6 @@ export function isEtcdError(sentence: string): boolean {
  * Creates the problem for an etcd error, with etcd's `error`, `message` and gRPC code added to the usual fields.
  *
  * @param sentence Etcd's error message.
- * @returns The problem.
  */
 export function etcdProblem(sentence: string): Problem {
   const [grpc, code] = present(KINDS.get(sentence), `etcd's "${sentence}"`);

@@ -296,7 +296,6 @@ function refusalProblem(
   return new Problem(code, refusal.message);
 }
 
-/** A record in JSON. */
 export function kvRecordToJson(record: KvRecord): KvRecordJson {
   return {
     ...bytesToJson("key", record.key),
@@ -312,7 +311,6 @@ const APPEND_BODY = v.strictObject({
   data_base64: v.optional(v.string()),
 });
 
-/** The routes of the log. */
 function logRoutes(node: LocalNode): Route[] {
   return [
     defineRoute({

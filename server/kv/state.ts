@@ -165,7 +165,6 @@ export interface TermSpan {
  *
  * @param spans The known spans; updated in place.
  * @param position The entry's position.
- * @param term Its term.
  * @param first The oldest retained entry. Earlier spans are dropped.
  *
  * @example Usage

@@ -112,7 +112,6 @@ type WatchStart =
 /**
  * Finds where a watch begins.
  *
- * @param node The node.
  * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
  * watch misses no later change and reports none that was acknowledged before the call.
  */
@@ -214,7 +213,6 @@ export interface WatchFormat<T> {
   ended(end: WatchEnd): T;
 }
 
-/** The options of one watch. */
 interface KeyWatchOptions<T> extends KvRange {
   /** The last revision that the watcher knows. */
   readonly after: number;

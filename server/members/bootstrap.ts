@@ -64,7 +64,6 @@ export type BootstrapDecision =
  * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
  * founder writes the first log entry without a vote, so the entries must be byte-identical.
  *
- * @param clusterId The cluster.
  * @param founders All founding members.
  */
 export function bootstrapIdOf(
@@ -83,8 +82,6 @@ export function bootstrapIdOf(
  * Decides whether an empty node may bootstrap the cluster (R34 in docs/rules.md). Every founding member must have
  * answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
  *
- * @param clusterId The cluster.
- * @param own This node.
  * @param members All founding members, as this node's configuration has them.
  * @param answers The other members' responses; null for no response.
  */
@@ -121,7 +118,6 @@ function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
 /**
  * Lists the founders that have responded.
  *
- * @param own This node.
  * @param others The other founding members.
  * @param answers Their responses.
  */

@@ -45,7 +45,6 @@ export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
  * Finds the first configuration file or hook that an untrusted user can change. These files decide what pgraft runs,
  * and as which user.
  *
- * @param loaded The configuration.
  * @param trusted The users and groups that may change the files.
  * @returns The error message; null if all files are safe.
  */
@@ -86,7 +85,6 @@ function filesOf(sources: ValidConfig["sources"]): string[] {
 /**
  * Checks this host against a configuration: the user that runs pgraft, and that user's permissions.
  *
- * @param loaded The configuration.
  * @param options Whether to check secrets and certificates too. A start reads them anyway.
  * @returns The configuration with its warnings, or the errors.
  */
@@ -213,7 +211,6 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
  * Checks that this node can bind all its ports, before anything is created. The listeners know only their addresses;
  * this check can name the setting to correct.
  *
- * @param config The node's configuration.
  * @param command `init` has no file to correct yet. `serve` checks PostgreSQL's port later: its own server may run.
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
@@ -263,8 +260,6 @@ function tryToListen(setting: string, address: HostPort): void {
  * Does the setup that needs root, then switches the process to `os_user` permanently. After that, no file, link or
  * program of that user can cause an action as root.
  *
- * @param loaded The node's configuration, as root reads it.
- * @param options Whether the node will run.
  * @throws {Error} When there is no such user, or the system does not allow it.
  */
 export async function dropRootPrivileges(

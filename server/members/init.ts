@@ -187,7 +187,6 @@ function authorityLimits(
 /**
  * Writes the files of a new cluster's first node. Root is the node's user afterwards.
  *
- * @param choices The node.
  * @param networks The addresses that may log in, as pg_hba.conf writes them.
  * @param domains The domains of the names in certificates.
  */
@@ -225,8 +224,6 @@ export async function initFirstNode(
 /**
  * Uses a join token up, and writes the files of the new node. Root is the node's user afterwards.
  *
- * @param choices The node.
- * @param tokenText The token.
  * @param onWait Called with each new reason to wait.
  */
 export async function initJoiningNode(
@@ -416,7 +413,6 @@ export function firstNodeSettings(
   });
 }
 
-/** The settings of a node that joins. */
 function joiningNodeSettings(
   choices: NodeChoices,
   cluster: Pick<
@@ -505,8 +501,6 @@ async function callPinned(
 /**
  * Uses a token up, and returns what the node needs to join.
  *
- * @param token The token.
- * @param node The new node.
  * @param onWait Called with each new reason to wait.
  * @throws {Error} If the member refuses, is not the token's, or does not respond in time.
  */

@@ -214,7 +214,6 @@ export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
   readonly takenIds: readonly number[];
 }
 
-/** The result of {@linkcode UseJoinToken}. */
 type JoinTokenResult =
   | { readonly kind: "admitted" | "used"; readonly nodeId: number }
   | { readonly kind: "full" };

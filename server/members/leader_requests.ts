@@ -41,7 +41,6 @@ export type MembershipRequest = LeaderOperation | JoinRequest | RekeyRequest;
  * Executes a request on the leader.
  *
  * @param raft This node, which must be the leader.
- * @param request The request.
  * @param end The deadline for starting the change and for learning its outcome.
  * @throws {RaftError} If this node is not the leader, or the change is refused.
  */
@@ -79,9 +78,7 @@ export async function executeMembershipRequest(
   }
 }
 
-/**
- * Validates a request. A committed invalid address would stop every member when it opens a stream to it.
- */
+/** Validates a request. A committed invalid address would stop every member when it opens a stream to it. */
 function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   const { members, role } = raft.status();
   switch (request.kind) {

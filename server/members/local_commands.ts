@@ -97,7 +97,6 @@ async function stopLocalPostgres(
 /**
  * Stops the node on this machine, and waits until it has stopped.
  *
- * @param config The node's configuration.
  * @param options With `postgres`, PostgreSQL stops whatever `on_stop` says, also if the node is not running.
  * @returns What was done, one sentence for each line.
  */
@@ -160,7 +159,6 @@ async function wasRemoved(directory: string): Promise<boolean> {
 /**
  * Stops a removed node and deletes its data.
  *
- * @param config The node's configuration.
  * @returns What was done, one sentence for each line.
  * @throws {Error} When the node has not been removed.
  */
@@ -186,7 +184,6 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
 /**
  * Moves a former member's data aside, and has the node join as a new member.
  *
- * @param config The node's configuration.
  * @param options The secret to join with.
  * @returns What was done, one sentence for each line.
  * @throws {Error} When the node is still a member, or the cluster does not admit it.

@@ -234,7 +234,6 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
  * Returns whether the operator named exactly the nodes that must stay off permanently.
  *
  * @param survey The facts about the cluster.
- * @param named The nodes.
  */
 export function namesAllLostMembers(
   survey: RecoverySurvey,

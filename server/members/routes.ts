@@ -262,8 +262,6 @@ function snapshot(node: LocalNode): RouteResponse {
 /**
  * Responds once this node sees the expected leader.
  *
- * @param members The node.
- * @param isExpected Whether a leader is the expected one.
  * @throws {Problem} If the expected leader is not seen in time.
  */
 export async function waitForNewLeader(

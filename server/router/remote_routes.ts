@@ -22,7 +22,6 @@ import type {
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 
-/** Options of {@linkcode RemoteRoutes}. */
 interface RemoteRoutesOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];

@@ -164,7 +164,6 @@ export class Router {
     return router;
   }
 
-  /** The listening ports. */
   get ports(): ListeningPorts {
     return this.#ports;
   }

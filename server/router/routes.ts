@@ -210,12 +210,7 @@ async function queryRouter(
   }
 }
 
-/**
- * Formats the router's statistics for `GET /v1/router`.
- *
- * @param stats The statistics.
- * @returns JSON.
- */
+/** Formats the router's statistics for `GET /v1/router`. */
 export function routerToJson(stats: RouterStats): Required<RouterJson> {
   return {
     threads: stats.threads,

@@ -76,7 +76,6 @@ export class ThreadPool {
     return this.#ending ? -Infinity : this.#libc.nowMs();
   }
 
-  /** Sends a command to all threads. */
   send(command: ThreadCommand): void {
     if (["table", "lease", "certificates"].includes(command.kind)) {
       this.#lastCommands.set(command.kind, command);

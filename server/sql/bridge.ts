@@ -94,7 +94,6 @@ export interface BridgeListener {
  * Accepts and serves the clients of a listener.
  *
  * @param listener The listening socket, which `stop` closes.
- * @param options The session options.
  */
 function acceptClients(
   listener: Deno.Listener<Deno.Conn>,

@@ -85,7 +85,6 @@ export function isMutatingStatement(statement: BridgeStatement): boolean {
  * @param context The node.
  * @param statement The parsed statement.
  * @param caller The principal and the deadline.
- * @returns The result set.
  * @throws {Error} When it failed; see `toSqlError`.
  */
 export async function executeStatement(

@@ -425,8 +425,6 @@ async function retireRole(own: Query): Promise<void> {
  * no user can have tampered with it.
  *
  * @param own A superuser's session in the operation's database.
- * @param operation The operation.
- * @param isSuper Whether the operation's role is a superuser.
  */
 async function makeOperationRole(
   own: Query,

@@ -24,7 +24,6 @@ import { logger } from "../platform/observe/logger.ts";
 const STATEMENT_TIMEOUT_MS = 30_000;
 /** How long to wait for the locks of other sessions. */
 const LOCK_TIMEOUT = "5s";
-/** The control database. */
 export const CONTROL_DATABASE = "postgres";
 
 /** The delay after a primary opens, so that clients are served first. */
@@ -34,7 +33,6 @@ const RETRY = { firstMs: 1000, maxMs: 60_000 };
 
 const LOG = logger("extension");
 
-/** The result of installing the extension's files. */
 type ExtensionFilesResult =
   /** The files of this version, or of a newer one, are in place. */
   | {

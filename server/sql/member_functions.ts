@@ -98,7 +98,6 @@ function refuseDouble(
   );
 }
 
-/** The operations on the membership. */
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_init: (context, args) => {
     if (args.length > 0) requireOwn(context, args);
@@ -170,7 +169,6 @@ function url(scheme: string, address: string): string {
   return address === "" ? "" : `${scheme}://${address}`;
 }
 
-/** The views of the members. */
 export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   cluster_overview: ({ ha }) => {
     const { leader_id, primary, sync, members } = clusterToJson(ha);

@@ -180,7 +180,6 @@ function isKind(kind: string): kind is RaftOperationKind {
  * Validates a submission, and makes the command for it.
  *
  * @param submission The request.
- * @returns The command.
  * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
 export function submissionOf(

@@ -138,7 +138,6 @@ interface QueryContext extends SessionOptions {
   readonly signal: AbortSignal;
 }
 
-/** The outcome of a statement. */
 type Outcome =
   | {
     readonly kind: "done";

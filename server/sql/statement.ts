@@ -41,7 +41,6 @@ const SELECT =
  * Parses a statement. This is not full SQL: only one function call with literals, or one view.
  *
  * @param text The query, without the terminating zero byte.
- * @returns The statement.
  * @throws {Problem} When it is anything else.
  *
  * @example Usage
@@ -128,7 +127,6 @@ function valueOf([, word, number, quoted]: RegExpExecArray): BridgeArgument {
   return lower === "null" ? null : lower === "true";
 }
 
-/** Returns a required text argument. */
 export function requireTextArgument(
   args: readonly BridgeArgument[],
   at: number,
@@ -155,7 +153,6 @@ export function requireNumberArgument(
   );
 }
 
-/** Returns a required boolean argument. */
 export function requireBooleanArgument(
   args: readonly BridgeArgument[],
   at: number,

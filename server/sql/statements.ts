@@ -147,11 +147,7 @@ export function redactSqlLiterals(sql: string): string {
   return shown.trim();
 }
 
-/**
- * Returns an error of PostgreSQL's without the string constant that it quotes, as a syntax error does.
- *
- * @param message The error's message.
- */
+/** Returns an error of PostgreSQL's without the string constant that it quotes, as a syntax error does. */
 export function errorWithoutValues(message: string): string {
   return message.replace(
     /(?<=\s)"(?:(?:[eE]|[uU]&)?'|\$\w*\$)[^]*/,

@@ -102,7 +102,6 @@ export function fuzzBytes(text: string): Bytes {
   return ENCODER.encode(text);
 }
 
-/** Joins bytes. */
 export function join(...parts: readonly Uint8Array[]): Bytes {
   const size = parts.reduce((sum, part) => sum + part.length, 0);
   const bytes = new Uint8Array(size);

@@ -59,7 +59,6 @@ const REPEAT_RATIO = 6;
  * Returns the response size limit for an input.
  *
  * @param maxBytes The part of the limit that does not depend on the input.
- * @param input The input.
  */
 export function maxResponseBytesFor(
   maxBytes: number,

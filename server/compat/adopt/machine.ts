@@ -144,7 +144,6 @@ export const STEP_MESSAGES = {
   forget: [ATTEMPT, DONE],
 } as const;
 
-/** The name of a step. */
 export type StepName = keyof typeof STEP_MESSAGES;
 /** What a step is given. */
 export type StepInput<N extends StepName> = v.InferOutput<

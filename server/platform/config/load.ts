@@ -51,7 +51,6 @@ const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 /** Problems are listed by origin, and those of the file by line. */
 const ORIGIN_ORDER = ["file", "environment", "flag", "default"];
 
-/** A configuration, or all of its errors. */
 export type LoadConfigResult =
   | {
     readonly ok: true;

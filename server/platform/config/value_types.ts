@@ -44,7 +44,6 @@ export function integerType(range: ValueRange): SettingType<number> {
   };
 }
 
-/** A size in bytes. */
 export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
@@ -56,7 +55,6 @@ export function byteSizeType(range: ValueRange): SettingType<number> {
   };
 }
 
-/** A duration. */
 export function durationType(
   range: ValueRange,
   unit: DurationUnit,
@@ -83,7 +81,6 @@ export const BOOLEAN_TYPE: SettingType<boolean> = {
   format: String,
 };
 
-/** An enum. */
 export function enumSettingType<const W extends string>(
   words: readonly W[],
   synonyms: Readonly<Record<string, W>> = {},
@@ -141,7 +138,6 @@ export const PATH_TYPE: SettingType<string> = textSettingType(
     (text.replace(/\/+$/, "") || "/"),
 );
 
-/** An address. */
 export const ADDRESS_TYPE: SettingType<HostPort> = {
   placeholder: "HOST:PORT",
   allowed: "host:port, with IPv6 in brackets and a port from 1 to 65535",

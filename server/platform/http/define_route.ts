@@ -140,7 +140,6 @@ export function integerParameter(
   };
 }
 
-/** An optional integer parameter. */
 export function optionalIntegerParameter<T extends number | null>(
   fallback: T,
   summary: string,

@@ -53,7 +53,6 @@ interface HttpListenerOptions {
   } | null;
 }
 
-/** The options of {@linkcode listenHttp1}. */
 export interface Http1Options extends HttpListenerOptions {
   /** A response with a `content-length` is sent whole, and any other is streamed. */
   readonly handler: (

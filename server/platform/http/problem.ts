@@ -93,7 +93,6 @@ export function busyProblem(detail: string): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
 
-/** One of {@linkcode RIGHTS}. */
 export type Right = typeof RIGHTS[number];
 
 /** The right that a route requires; "open" needs no authentication. */
@@ -173,7 +172,6 @@ export const NO_CALL_DEADLINE: CallDeadline = {
   key: () => null,
 };
 
-/** The options of {@linkcode createCallDeadline}. */
 interface CallDeadlineOptions {
   readonly nowMs: () => number;
   /** The deadline on the `nowMs` clock; Infinity if the client set none. */

@@ -15,7 +15,6 @@ export interface RouteCall {
   readonly request: RouteRequest;
   /** The path's variable parts, decoded. */
   readonly params: Readonly<Record<string, string>>;
-  /** The query parameters. */
   readonly query: URLSearchParams;
   /** The body as text; empty for methods without one. */
   readonly body: string;
@@ -195,7 +194,6 @@ export interface RouteResponse {
   readonly stream?: ReadableStream<Uint8Array>;
 }
 
-/** Creates a JSON response. */
 export function jsonResponse(value: unknown, status = 200): RouteResponse {
   const text = `${JSON.stringify(value)}\n`;
   return { status, contentType: "application/json", text };

@@ -28,7 +28,6 @@ import {
 
 type Applied = { readonly state: TokenTable; readonly result: TokenResult };
 
-/** No tokens. */
 export const NO_TOKENS: TokenTable = new Map();
 
 /** The maximum number of tokens. A full table evicts an expired one. */

@@ -299,7 +299,6 @@ const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
   ),
 ];
 
-/** The status of one HTTP listener. */
 interface HttpListenerStatus {
   /** `api` or `peers`; `postgresql` has only a certificate. */
   readonly name: string;

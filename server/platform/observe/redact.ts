@@ -45,11 +45,7 @@ export function isSecretName(name: string): boolean {
   return SECRET_NAMES.some((part) => letters.includes(part));
 }
 
-/**
- * Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets.
- *
- * @returns The redacted text.
- */
+/** Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets. */
 export function redactText(text: string): string {
   return text.replace(IN_ADDRESS, `$1${REDACTED}@`)
     .replace(IN_PAIR, `$1${REDACTED}`)

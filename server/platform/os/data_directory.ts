@@ -82,7 +82,6 @@ export async function markDirectory(directory: string): Promise<void> {
  *
  * @param setting Such as `data_dir in [node]`.
  * @param path The value of the setting.
- * @param make Makes the directory.
  * @throws {Error} With the setting, its value and the system's reason.
  */
 export async function createConfiguredDirectory(

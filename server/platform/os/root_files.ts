@@ -13,7 +13,6 @@ const MAX_LINKS = 40;
 const GROUP_WRITES = 0o020;
 const OTHERS_WRITE = 0o002;
 const STICKY = 0o1000;
-/** Trusts only root. */
 export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
 
 /**
@@ -98,7 +97,6 @@ export async function makeConfigDirectory(path: string): Promise<void> {
 /**
  * Creates files in order and syncs them. Follows no link, replaces nothing, and removes them again if one fails.
  *
- * @param directory A directory of {@linkcode makeConfigDirectory}.
  * @param account For root, the node's user, whose group may read the files. Else null.
  */
 export async function createConfigFiles(

@@ -95,7 +95,6 @@ export interface Membership extends MemberKeys {
   roster(): MemberList;
 }
 
-/** Options of {@linkcode createMembership}. */
 interface MembershipOptions {
   readonly id: NodeId;
   /** The key pairs of this node. */

@@ -2,7 +2,6 @@ import { invariant, shortLivedBytes } from "../../../base/mod.ts";
 import { DIGEST_BYTES } from "../http/problem.ts";
 import type { IdempotencyKey } from "./idempotency.ts";
 
-/** An operation for one of the parts. */
 export interface PartOperation {
   /** The ID of a part; 0 for an operation without effect. */
   readonly part: number;

@@ -234,7 +234,6 @@ export const CLIENT_REFUSAL_REASONS = [
   "startup_timeout",
 ] as const;
 
-/** One of {@linkcode CLIENT_REFUSAL_REASONS}. */
 export type ClientRefusalReason = typeof CLIENT_REFUSAL_REASONS[number];
 
 /** The reasons for which the router ends an established session. */
@@ -255,7 +254,6 @@ export const SESSION_END_REASONS = [
   "lost_state",
 ] as const;
 
-/** One of {@linkcode SESSION_END_REASONS}. */
 export type SessionEndReason = typeof SESSION_END_REASONS[number];
 
 /** The number of sessions from one port to one server. */

@@ -261,7 +261,6 @@ export function databaseFactsOf(
 /**
  * Why a session can't follow a change that empties the unlogged relations; null if it can.
  *
- * @param facts Its database.
  * @param filled The files that had content when its server stopped; null if that is unknown.
  */
 export function unloggedObstacle(

@@ -270,7 +270,6 @@ export function* inspectSession(
   return { facts, names, settings, statements, lsn };
 }
 
-/** A session's settings. */
 interface SessionSettings {
   /** Those that it has set itself, in the order in which they must be set. */
   readonly own: readonly (readonly [name: RawText, value: RawText])[];

@@ -397,7 +397,6 @@ export function setsStyle(code: string): boolean {
  *
  * @param notes The session's notes.
  * @param name Its name in a Parse message; null in a simple query.
- * @param text The statement.
  * @returns Its code, in lower case and without comments and strings.
  */
 export function noteWholeStatement(

@@ -56,7 +56,6 @@ export function cancelKeyOf(body: RawText): CancelRequest {
   };
 }
 
-/** The kind of a client's first packet. */
 export type FirstPacket =
   /** More bytes are needed. */
   | { readonly kind: "partial" }

@@ -100,9 +100,7 @@ const PHASES = [
 const FIRST_ROWS = 50;
 /** The number of rows to write after a fault, to detect late failures. */
 const ROWS_AFTER = 200;
-/**
- * Keeps the failures per window below the crash-loop threshold, at which pgraft delays the next attempt.
- */
+/** Keeps the failures per window below the crash-loop threshold, at which pgraft delays the next attempt. */
 const MAX_LOSSES = 16;
 const LOSSES_WINDOW_MS = 60_000;
 const REIGN_TIMEOUT_MS = 120_000;

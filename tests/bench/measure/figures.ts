@@ -47,7 +47,6 @@ export function median(values: readonly number[]): number {
 /**
  * Formats a table row.
  *
- * @param columns The columns.
  * @param cells The cell texts. Missing cells stay empty.
  * @returns The line, including the newline.
  */
@@ -64,7 +63,6 @@ export function tableRow(
 /**
  * Formats a table's header.
  *
- * @param columns The columns.
  * @returns The line, including the newline.
  */
 export function tableHead(columns: readonly FigureColumn[]): string {
@@ -74,7 +72,6 @@ export function tableHead(columns: readonly FigureColumn[]): string {
 /**
  * Formats a number for a table.
  *
- * @param value The number.
  * @param digits The number of decimal places.
  * @returns The text, or `-` if the number is not finite.
  */

@@ -92,7 +92,6 @@ export interface WriteGap {
  * @param acknowledged Puts, by the time of their acknowledgement.
  * @param fromMs The start of the range. The time until the next acknowledgement counts as a gap.
  * @param untilMs The end of the range. Gaps that start later are ignored.
- * @returns The longest gap.
  */
 export function longestWriteGap(
   acknowledged: readonly Acknowledged[],

@@ -67,7 +67,6 @@ export function isOnPath(name: string): boolean {
  * Runs a load against one node from a separate process.
  *
  * @param program The load generator.
- * @param options The load.
  * @returns The results.
  * @throws {Error} When the generator fails. The message includes its output.
  */

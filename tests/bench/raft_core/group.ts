@@ -131,9 +131,6 @@ const OPERATION: RaftOperation = {
 /**
  * Proposes a batch on the leader and runs the group until it is idle. The leader has then applied the batch. The
  * followers have persisted it, and learn of the commit with the next batch.
- *
- * @param group The group.
- * @param size The number of proposals in the batch.
  */
 export function proposeBatch(group: BenchGroup, size: number): void {
   const { proposals } = present(group.drivers.get(LEADER), "node 1");

@@ -40,7 +40,6 @@ export function formatRoundsRow(
   } ${unit}  (${range})`;
 }
 
-/** Prints a line. */
 export function printBenchLine(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }

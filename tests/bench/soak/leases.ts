@@ -9,7 +9,6 @@ const LEFT_ONE_IN = 4;
 /** The wait for an abandoned lease to expire. Expiry is at most two seconds late. */
 const LEFT_MS = (TTL_SECONDS + 3) * 1000;
 
-/** Lease statistics. */
 export interface SoakLeaseStats {
   readonly keptAlive: number;
   readonly granted: number;
@@ -32,7 +31,6 @@ interface Seen {
 /**
  * Starts the lease clients. Each lease has one key.
  *
- * @param cluster The nodes.
  * @param count How many leases.
  */
 export function startLeases(cluster: NodeCluster, count: number): SoakLeases {

@@ -27,7 +27,6 @@ export interface SoakLoad {
 /**
  * Starts an open-loop load: calls follow a fixed schedule, regardless of earlier responses.
  *
- * @param cluster The nodes.
  * @param rate Calls per second.
  */
 export function startLoad(cluster: NodeCluster, rate: number): SoakLoad {
@@ -77,7 +76,6 @@ const REMEMBERED_KEYS = 100_000;
 /**
  * Writes enough in advance that the idempotency table is full by the end of the warm-up.
  *
- * @param cluster The nodes.
  * @param rate The calls per second of the load that follows.
  * @param warmUpSeconds The duration of the warm-up.
  */

@@ -12,7 +12,6 @@ const READY_TIMEOUT_MS = 120_000;
 /**
  * Reads the resource usage of the running nodes.
  *
- * @param cluster The nodes.
  * @param originals The PIDs at the start of the run.
  */
 export async function readNodes(
@@ -60,10 +59,8 @@ async function sizeOf(directory: string): Promise<number> {
 /**
  * Repeatedly transfers leadership to one node and then restarts it, alternating between SIGKILL and SIGTERM.
  *
- * @param cluster The nodes.
  * @param everyMs The interval between restarts.
  * @param pause Waits, and returns whether to continue.
- * @returns The number of restarts.
  */
 export async function restartRepeatedly(
   cluster: NodeCluster,

@@ -11,7 +11,6 @@ const EVENTS_ONE_IN = 10;
 const BRIEF_ONE_IN = 10;
 const BRIEF_MS = 2000;
 
-/** Watcher statistics. */
 export interface SoakWatchStats {
   /** Events of all watchers. */
   readonly events: number;

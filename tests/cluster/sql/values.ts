@@ -185,7 +185,6 @@ const LEADERLESS: Readonly<Record<string, string>> = {
 /**
  * Checks every function and view on a node that knows no leader.
  *
- * @param node The node.
  * @param callOf Returns a valid call of a function, or null to skip it.
  */
 export async function answersWithoutLeader(

@@ -18,7 +18,6 @@ const MAX_HANDED_OUT = (HIGHEST_FREE_PORT - LOWEST_FREE_PORT) / LANES / 2;
 /**
  * Finds free ports on loopback, skipping those that this process has recently allocated.
  *
- * @param count The number of ports.
  * @returns The free ports.
  * @throws {Error} When none are found in many tries.
  */

@@ -3,7 +3,6 @@ import { until } from "../nodes/mod.ts";
 import type { PgNode } from "../postgres/mod.ts";
 import type { Browser, BrowserTab, ScreenOptions } from "./browser.ts";
 
-/** A laptop's screen. */
 export const LAPTOP: ScreenOptions = {
   width: 1280,
   height: 800,

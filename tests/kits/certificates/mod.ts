@@ -115,11 +115,7 @@ commonName = supplied
 `;
 }
 
-/**
- * Runs a function with a temporary directory for certificates.
- *
- * @param run The function.
- */
+/** Runs a function with a temporary directory for certificates. */
 export async function withCertificates<T>(
   run: (directory: string) => Promise<T>,
 ): Promise<T> {
@@ -132,12 +128,7 @@ export async function withCertificates<T>(
   }
 }
 
-/**
- * Replaces a certificate and its key, as a renewal does.
- *
- * @param from The new files.
- * @param to The files to replace.
- */
+/** Replaces a certificate and its key, as a renewal does. */
 export async function replaceFiles(
   from: CertificateFiles,
   to: CertificateFiles,

@@ -16,9 +16,7 @@ export const ENGINE_ENVIRONMENT: Readonly<Record<string, string>> = {
 /**
  * Defines a test that needs containers. If the machine cannot run it, it is skipped and its title says why.
  *
- * @param title The promise.
  * @param programs The programs that it needs besides the engine.
- * @param fn The test.
  */
 export function containerTest(
   title: string,

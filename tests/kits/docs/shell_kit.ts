@@ -11,7 +11,6 @@ function quoted(words: readonly string[]): string {
 /**
  * Runs a script as on a running node's machine, where `pgraft` finds that node's configuration.
  *
- * @param node The node.
  * @param script The script. It ends at its first failing command.
  * @param code The exit code that it must have.
  * @returns Its output.

@@ -1,8 +1,6 @@
 import { messageOf } from "../../../base/mod.ts";
 
-/**
- * The outcome of a request: `ok`, `refused` (no effect) or `unknown` (may have taken effect, or still may).
- */
+/** The outcome of a request: `ok`, `refused` (no effect) or `unknown` (may have taken effect, or still may). */
 export type NodeClientResult<T> =
   | { readonly kind: "ok"; readonly status: number; readonly value: T }
   | {
@@ -100,7 +98,6 @@ export interface NodeClient extends Disposable {
   leaderId(options?: RequestOptions): Promise<number>;
 }
 
-/** Options for {@linkcode createNodeClient}. */
 export interface NodeClientOptions {
   /** The node's HTTP interface, as `host:port`. */
   readonly api: string;

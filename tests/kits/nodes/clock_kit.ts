@@ -55,7 +55,6 @@ async function makeBinDir(directory: string, from: string): Promise<string> {
  *
  * @param ids The nodes.
  * @param postgres The directory of the PostgreSQL binaries, or null if they are not needed.
- * @param run The function.
  */
 export async function withClocks(
   ids: readonly number[],

@@ -147,7 +147,6 @@ export interface ClusterNode extends NodeLocation {
 export interface NodeCluster extends AsyncDisposable {
   /** The nodes, by id. */
   readonly nodes: readonly ClusterNode[];
-  /** Returns a node. */
   node(id: number): ClusterNode;
   /**
    * Starts another node and adds it to `nodes`, without waiting for it. `flags` overrides the common flags, and null
@@ -212,7 +211,6 @@ export async function startCluster(
  * Runs a function against a new cluster. On failure, the error includes the output of all nodes.
  *
  * @param options The cluster's size, flags and location.
- * @param run The function.
  * @returns The result of `run`.
  * @throws {Error} When the cluster does not start, or `run` throws (which is then the cause).
  */

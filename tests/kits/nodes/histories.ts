@@ -267,7 +267,6 @@ async function assertSameLogs(
 /**
  * Runs clients against every node while injecting faults, then checks that the histories are linearizable.
  *
- * @param cluster The nodes.
  * @param faults The faults to inject, in order.
  */
 export async function checkHistories(

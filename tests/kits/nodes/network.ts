@@ -62,7 +62,6 @@ export async function runInOwnNetwork(
  * Creates a namespace per host and bridges them with this process. This process must already run in a private network
  * namespace.
  *
- * @param size The number of hosts.
  * @returns The network. Disposal releases the namespaces.
  */
 export async function startNetwork(size: number): Promise<HostNetwork> {

@@ -50,7 +50,6 @@ const DEFAULT_OUTPUT_BYTES = 65_536;
  * Starts a process and keeps the tail of its output.
  *
  * @param options The command and its environment.
- * @returns The process.
  * @throws {Deno.errors.NotFound} When there is no such program.
  */
 export function startProcess(options: ProcessOptions): ManagedProcess {

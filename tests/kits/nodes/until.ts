@@ -6,7 +6,6 @@ export const UNTIL_TIMEOUT_MS = 60_000;
 const FIRST_PAUSE_MS = 5;
 const LONGEST_PAUSE_MS = 150;
 
-/** Options for {@linkcode until}. */
 export interface UntilOptions {
   /** The condition for the timeout message, such as "node 2 is ready". */
   readonly what: string;

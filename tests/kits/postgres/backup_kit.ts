@@ -38,7 +38,6 @@ export interface TestTarget extends AsyncDisposable {
   setBlocked(isBlocked: boolean): Promise<void>;
 }
 
-/** Makes a target. */
 export async function makeTestTarget(): Promise<TestTarget> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   const [path, key] = [join(root, "target"), join(root, "key")];

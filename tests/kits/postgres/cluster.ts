@@ -27,7 +27,6 @@ import {
 } from "./views.ts";
 import { TEST_PASSWORD, trustAuthority, type WireAddress } from "./wire.ts";
 
-/** Options for {@linkcode startPgCluster}. */
 export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
   /**
    * Whether the nodes get their settings by hand, without TLS, and trust all loopback clients. Only for tests of such
@@ -150,7 +149,6 @@ export interface PgCluster extends AsyncDisposable {
   hosts(): WireAddress[];
   /** Returns the routers' read-write addresses for that user, in node order. */
   routers(): WireAddress[];
-  /** Returns a node. */
   node(id: number): PgNode;
   /** Reads `GET /v1/cluster` from the leader. */
   view(): Promise<PgClusterView>;
@@ -162,9 +160,7 @@ export interface PgCluster extends AsyncDisposable {
   opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Returns all nodes with PostgreSQL except the primary. */
   standbys(): Promise<PgNode[]>;
-  /**
-   * Waits until a primary is open, all standbys stream, and the only sync rule requires the default quorum.
-   */
+  /** Waits until a primary is open, all standbys stream, and the only sync rule requires the default quorum. */
   settled(timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Moves Raft's leadership to a node. */
   lead(node: ClusterNode): Promise<void>;
@@ -176,7 +172,6 @@ export interface PgCluster extends AsyncDisposable {
   output(): string;
 }
 
-/** A primary and its epoch. */
 export interface PrimaryEpoch {
   readonly primary: PgNode;
   readonly epoch: number;
@@ -299,7 +294,6 @@ export async function startPgCluster(
  * Runs a function against a new cluster. On failure, the error includes all logs.
  *
  * @param options The cluster's size and settings.
- * @param run The function.
  * @returns The result of `run`.
  */
 export async function withPgCluster<T>(

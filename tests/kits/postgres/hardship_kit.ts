@@ -24,7 +24,6 @@ export async function valueOn(node: PgNode, sql: string): Promise<string> {
   return (await node.queryLocally(sql, LONG_STATEMENT_MS)).rows[0]?.[0] ?? "";
 }
 
-/** Returns the end of a primary's WAL. */
 export async function walEndOf(primary: PgNode): Promise<number> {
   return Number(
     await valueOn(primary, "select pg_current_wal_flush_lsn() - '0/0'"),

@@ -3,7 +3,6 @@ import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { writeExtensionFiles } from "../../../server/sql/extension.ts";
 
-/** Options for {@linkcode makeInstallation}. */
 export interface InstallationOptions {
   /**
    * The bin directory of the PostgreSQL to take.

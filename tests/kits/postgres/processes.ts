@@ -24,7 +24,6 @@ export function pidsInDirectory(directory: string): number[] {
 /**
  * Finds other processes that have a path in their arguments, such as guards and PostgreSQL's tools.
  *
- * @param path The path.
  * @returns Their ids.
  */
 export function processesNaming(path: string): number[] {

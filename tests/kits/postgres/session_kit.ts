@@ -30,7 +30,6 @@ export interface NodePostgresClient {
   end(): Promise<void>;
 }
 
-/** node-postgres. */
 export const NODE_POSTGRES: {
   readonly Client: new (
     options: Readonly<Record<string, unknown>>,

@@ -21,7 +21,6 @@ export interface LedgerVerdict {
 /**
  * Waits until all standbys stream, then compares the primary's table with the ledger and with each standby's table.
  *
- * @param cluster The cluster.
  * @param ledger The ledger, which this function stops.
  * @returns The discrepancies.
  */

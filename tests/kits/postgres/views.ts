@@ -95,7 +95,6 @@ async function read(node: ClusterNode, path: string): Promise<unknown> {
   );
 }
 
-/** Reads a node's view of the cluster. */
 export async function readCluster(node: ClusterNode): Promise<PgClusterView> {
   return await read(node, "/v1/cluster") as PgClusterView;
 }

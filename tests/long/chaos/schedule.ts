@@ -11,7 +11,6 @@ export interface ChaosRound {
   readonly lines: readonly string[];
 }
 
-/** Options of {@linkcode chaosSchedule}. */
 export interface ChaosScheduleOptions {
   readonly seed: number;
   readonly nodes: number;

@@ -14,7 +14,6 @@ import {
   pickOption,
 } from "./operations.ts";
 
-/** Options for {@linkcode play}. */
 export interface PlayOptions {
   readonly cluster: PgCluster;
   readonly random: Random;

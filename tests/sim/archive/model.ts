@@ -64,7 +64,6 @@ export interface ArchiveSim {
   maxWriteBytes: number;
 }
 
-/** The committed state. */
 export function committedArchive({ state }: ArchiveSim): WalArchive {
   return present(state.archive, "the archive");
 }

@@ -300,7 +300,6 @@ export function countSimEvent(sim: PgSim, name: string, by: number = 1): void {
   sim.counts.set(name, (sim.counts.get(name) ?? 0) + by);
 }
 
-/** The clock of a node. */
 export function clockOf({ world }: PgSim, { clockRate }: SimPgNode): number {
   return world.nowMs * clockRate;
 }

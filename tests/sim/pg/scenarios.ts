@@ -273,7 +273,6 @@ function nameBefore({ id, saved }: SimPgNode, epoch: number): string {
   return `pgraft_${id}_${(saved.incarnation ?? 0).toString(36)}_${epoch}`;
 }
 
-/** All scenarios. */
 export const SCENARIOS: readonly SimScenario[] = [
   ...EARLIER_SCENARIOS,
   ...LATER_SCENARIOS,
@@ -283,7 +282,6 @@ export const SCENARIOS: readonly SimScenario[] = [
 /**
  * Runs a scenario, heals the cluster and checks all invariants.
  *
- * @param scenario The scenario.
  * @param trace Receives the trace lines.
  * @throws {Violation} When an invariant is violated.
  */

@@ -49,7 +49,6 @@ export class PatchError extends Error {
 /**
  * Applies the edits of a bug to the files that they name.
  *
- * @param bug The bug.
  * @param read Reads an unpatched file.
  * @returns The changed files.
  * @throws {PatchError} When a text to replace does not occur exactly once.

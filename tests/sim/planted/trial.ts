@@ -29,7 +29,6 @@ export interface Trial {
  * Plants a bug in a copy of the tree and simulates that, seed by seed.
  *
  * @param root The repository root.
- * @param bug The bug to plant.
  * @returns Whether and how the bug was caught.
  * @throws {PatchError} When the patch does not apply.
  */

@@ -6,7 +6,6 @@ export class ArgumentsError extends Error {
 /**
  * Rejects an unknown argument. With a misspelt option the simulator would run the wrong seeds.
  *
- * @param word The word.
  * @throws {ArgumentsError} Always.
  */
 export function rejectUnknownOption(word: string): never {
@@ -18,10 +17,8 @@ export function rejectUnknownOption(word: string): never {
 /**
  * Parses an integer option.
  *
- * @param name The option.
  * @param text The value, or undefined if the option was not given.
  * @param otherwise The default.
- * @returns The number.
  * @throws {ArgumentsError} When the value is not a whole number.
  */
 export function parseIntegerOption(

@@ -14,7 +14,6 @@ export interface IndexChain {
  * Makes a chain of all numbers below a bound.
  *
  * @param length The bound.
- * @returns The chain.
  */
 export function createChain(length: number): IndexChain {
   const next = Int32Array.from({ length: length + 1 }, (_, i) => i + 1);
@@ -27,7 +26,6 @@ export function createChain(length: number): IndexChain {
 /**
  * Returns the first number.
  *
- * @param chain The chain.
  * @returns The first number, or `length` when there is none.
  */
 export function firstInChain(chain: IndexChain): number {
@@ -37,20 +35,12 @@ export function firstInChain(chain: IndexChain): number {
 /**
  * Returns the next number.
  *
- * @param chain The chain.
- * @param number A number that is in it.
  * @returns The next one, or `length` at the end.
  */
 export function nextInChain(chain: IndexChain, number: number): number {
   return present(chain.next[number], "the next number of a chain");
 }
 
-/**
- * Removes a number.
- *
- * @param chain The chain.
- * @param number A number that is in it.
- */
 export function removeFromChain(chain: IndexChain, number: number): void {
   const { next, previous } = chain;
   const before = present(previous[number], "the number before");
@@ -62,7 +52,6 @@ export function removeFromChain(chain: IndexChain, number: number): void {
 /**
  * Restores the number that was removed last.
  *
- * @param chain The chain.
  * @param number The number. Its links still point to its neighbours.
  */
 export function restoreToChain(chain: IndexChain, number: number): void {

@@ -258,7 +258,6 @@ export interface DurableRaftState {
  * Checks that a message acknowledges only durable state.
  *
  * @param checks The cluster's history.
- * @param message The message.
  * @param durable The sender's durable state.
  * @param voters The voters in the sender's configuration; null if it is no longer a candidate.
  */

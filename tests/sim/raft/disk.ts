@@ -25,9 +25,7 @@ interface StoredSnapshot {
   readonly bytes: Uint8Array;
 }
 
-/**
- * A disk that outlives its node. Synced data survives a crash. Any prefix of a write in progress may survive.
- */
+/** A disk that outlives its node. Synced data survives a crash. Any prefix of a write in progress may survive. */
 export interface SimDisk {
   readonly world: World;
   identity: LogIdentity;

@@ -23,9 +23,7 @@ export type HistoryOperation<I, O> =
   | CompletedOperation<I, O>
   | UnknownOperation<I>;
 
-/**
- * The sequential specification of an object. `S` is its immutable state, `I` its input and `O` its output.
- */
+/** The sequential specification of an object. `S` is its immutable state, `I` its input and `O` its output. */
 export interface SequentialModel<S, I, O> {
   /** The initial state. */
   readonly init: S;
@@ -50,9 +48,7 @@ export interface SequentialModel<S, I, O> {
 
   // The remaining methods only prune the search. `false` and `null` are always safe results.
 
-  /**
-   * Whether an operation with this output leaves every state unchanged: a read, or a failed compare-and-set.
-   */
+  /** Whether an operation with this output leaves every state unchanged: a read, or a failed compare-and-set. */
   isReadOnly(input: I, output: O): boolean;
   /** Returns the hash of the only state in which an operation can give this output. */
   requires(input: I, output: O): string | number | null;

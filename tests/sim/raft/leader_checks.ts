@@ -42,7 +42,6 @@ export function createLeaderRecord(): LeaderRecord {
  * Compares a node's stable index and its followers' match indexes with the actual disks. This catches a wrong index
  * at once, before it loses an entry.
  *
- * @param core The node.
  * @param diskOf Each node's disk.
  */
 export function checkDurableIndexes(
@@ -76,7 +75,6 @@ function holds(disk: SimDisk, index: Index, term: Term | null): boolean {
  *
  * @param core The node.
  * @param record The node's record, which this function updates.
- * @param disk Its disk.
  * @param nowMs The true time.
  */
 export function checkLeaderStepsDown(
@@ -118,7 +116,6 @@ export function checkLeaderStepsDown(
  * A leader commits only entries that a majority of disks holds. Until it commits an entry of its own term, it commits
  * nothing and does not change the membership (paper §5.4.2, dissertation §4.1).
  *
- * @param core The node.
  * @param record The node's record, which this function updates.
  * @param diskOf Each node's disk.
  */

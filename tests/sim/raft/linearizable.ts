@@ -32,9 +32,7 @@ export type LinearizableVerdict<S, I, O> =
     readonly type: "illegal";
     /** The partition with the violation. */
     readonly partition: string;
-    /**
-     * The longest valid order of the shortest illegal prefix of the history; null if that search hit its limit.
-     */
+    /** The longest valid order of the shortest illegal prefix of the history; null if that search hit its limit. */
     readonly deadEnd: DeadEnd<S, I, O> | null;
     /** The human-readable report. */
     readonly report: string;
@@ -49,7 +47,6 @@ export type LinearizableVerdict<S, I, O> =
  * @param model The sequential specification.
  * @param history The operations with their results and times, in any order.
  * @param options The search limit.
- * @returns The verdict.
  *
  * @example Usage
  * ```ts

@@ -36,7 +36,6 @@ const UNSEEN: KvModelState = "a value that nobody saw";
  * Values that are never read or compared are indistinguishable, so they share one state.
  *
  * @param history The history that will be checked.
- * @returns The model.
  */
 export function createKvModel(
   history: readonly HistoryOperation<KvInput, KvOutput>[],
@@ -172,7 +171,6 @@ export type LogModelOutput =
  * entries do not matter. The model's state is therefore only the length of the log.
  *
  * @param history The history that will be checked.
- * @returns The model.
  */
 export function createLogModel(
   history: readonly HistoryOperation<LogModelInput, LogModelOutput>[],

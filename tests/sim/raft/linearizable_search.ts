@@ -24,7 +24,6 @@ export interface DeadEnd<S, I, O> {
   readonly stuck: readonly CompletedOperation<I, O>[];
 }
 
-/** The result of a search. */
 export interface SearchResult<S, I, O> {
   readonly type: "linearizable" | "illegal" | "unknown";
   /** The furthest point reached; null unless the purpose is `explain`. */
@@ -104,7 +103,6 @@ interface Search<S, I, O> {
  * @param model The sequential specification.
  * @param history The operations, of one partition.
  * @param options The limit and purpose.
- * @returns The result.
  */
 export function searchOrder<S, I, O>(
   model: SequentialModel<S, I, O>,

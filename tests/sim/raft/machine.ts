@@ -33,7 +33,6 @@ interface RegisterState {
  * Makes a machine with empty registers.
  *
  * @param flavour Rotates the lines of a snapshot, so that members' snapshots differ in their bytes.
- * @returns The machine.
  */
 export function createSimMachine(flavour: number): SimMachine {
   let state = emptyState();

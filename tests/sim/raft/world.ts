@@ -94,12 +94,10 @@ export function chance(world: World, probability: number): boolean {
   return nextRandom(world.random) < probability;
 }
 
-/** Returns a random number in [from, to). */
 export function randomBetween(world: World, from: number, to: number): number {
   return from + nextRandom(world.random) * (to - from);
 }
 
-/** Picks a random item. */
 export function pickRandom<T>(
   world: World,
   items: readonly T[],

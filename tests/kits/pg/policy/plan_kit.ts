@@ -8,7 +8,6 @@ import {
 import { applyAccepted, copy } from "../cluster/state_kit.ts";
 import { cutStandby, primaryServer } from "./policy_kit.ts";
 
-/** The next step's kind. */
 export function nextStepKind(
   state: ClusterState,
   view: LocalView,

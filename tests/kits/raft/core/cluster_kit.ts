@@ -151,12 +151,10 @@ function coreOf(
   });
 }
 
-/** The node with an id. */
 export function coreNode(cluster: TestCluster, id: NodeId): CoreTestNode {
   return present(cluster.nodes.get(id), `node ${id}`);
 }
 
-/** The core of the node with an id. */
 export function coreAt(cluster: TestCluster, id: NodeId): Core {
   return coreNode(cluster, id).core;
 }

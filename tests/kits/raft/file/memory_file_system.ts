@@ -20,7 +20,6 @@ export interface FileOperation {
   readonly name: string;
 }
 
-/** Options for a {@linkcode MemoryFileSystem}. */
 export interface MemoryFileSystemOptions {
   /**
    * The maximum total size of the files.
@@ -39,9 +38,7 @@ export interface MemoryFileSystemOptions {
 
 /** The effect of a simulated power loss. */
 export interface CrashPlan {
-  /**
-   * Which unsynced writes survive: none, all, a prefix of each file's bytes, or random sectors.
-   */
+  /** Which unsynced writes survive: none, all, a prefix of each file's bytes, or random sectors. */
   readonly writes: "lost" | "kept" | "prefix" | "sectors";
   /** Which unsynced creations, renames and removals survive. */
   readonly names: "lost" | "kept" | "some";

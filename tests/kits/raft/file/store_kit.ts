@@ -19,12 +19,10 @@ export function content(index: number, term: number, size = 40): Uint8Array {
   return data;
 }
 
-/** Makes an entry. */
 export function storeEntry(index: number, term: number, size = 40): Entry {
   return { index, term, kind: "command", data: content(index, term, size) };
 }
 
-/** Makes entries of one term. */
 export function storeEntries(
   first: number,
   last: number,
@@ -63,7 +61,6 @@ export async function writeSnapshot(
   return await writer.commit();
 }
 
-/** Returns the error that a promise rejects with. */
 export async function rejection<E extends Error>(
   work: Promise<unknown>,
   kind: new (...args: never[]) => E,
@@ -77,7 +74,6 @@ export async function rejection<E extends Error>(
   throw new Error(`${kind.name} was expected`);
 }
 
-/** Returns the error that a function throws. */
 export function thrown<E extends Error>(
   run: () => unknown,
   kind: new (...args: never[]) => E,

@@ -79,9 +79,7 @@ function entries(random: Random, prevIndex: number, max: number): Entry[] {
  * Makes a message of a kind with random content.
  *
  * @param random The source of randomness.
- * @param kind The message's kind.
  * @param options The sender, the receiver and the size limit.
- * @returns The message.
  */
 export function sampleMessage(
   random: Random,
@@ -199,7 +197,6 @@ export function sampleMessage(
  *
  * @param random The source of randomness.
  * @param options The sender, the receiver and the size limit.
- * @returns The messages.
  */
 export function sampleMessages(
   random: Random,

@@ -126,7 +126,6 @@ export async function untilTransport(
   }
 }
 
-/** Starts a node. */
 export async function startTransportNode(
   id: NodeId,
   options: Partial<HttpTransportOptions> = {},

@@ -121,7 +121,6 @@ export async function withGroupDirectory(
   }
 }
 
-/** The servers by id. */
 export function serversOf({ nodes }: TestGroup): Map<NodeId, RaftServer> {
   return new Map([...nodes].map(([id, { server }]) => [id, server]));
 }
@@ -142,7 +141,6 @@ export async function restartGroupNode(
   return node;
 }
 
-/** The node with an id. */
 export function groupNode({ nodes }: TestGroup, id: NodeId): TestServer {
   return present(nodes.get(id), `node ${id}`);
 }

@@ -17,7 +17,6 @@ export interface ApiTestResponse {
   readonly body: TestJson;
 }
 
-/** A JSON object. */
 export type TestJson = Readonly<Record<string, unknown>>;
 
 /** A single-node cluster in this process. */
@@ -46,7 +45,6 @@ const READY_TIMEOUT_MS = 10_000;
 /**
  * Runs a test against a single-node cluster, then cleans up.
  *
- * @param run The test.
  * @param flags Further settings.
  */
 export async function withNode(

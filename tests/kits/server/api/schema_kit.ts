@@ -4,8 +4,6 @@ import type { JsonSchema } from "../../../../server/platform/http/route.ts";
  * Validates a value against a JSON Schema. Supports only the keywords that the OpenAPI document uses, and reports any
  * other keyword as a violation.
  *
- * @param schema The schema.
- * @param value The value.
  * @param path The value's JSON path, for messages.
  * @param root The schema against which `$ref` is resolved.
  * @returns The violations. Empty if the value is valid.

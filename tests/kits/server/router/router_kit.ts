@@ -93,7 +93,6 @@ export function startupPacket(
   return bytes;
 }
 
-/** A request for TLS. */
 export const TLS_REQUEST_PACKET: Uint8Array = startupPacket(80_877_103);
 
 /** Makes a cancel request. */
@@ -106,7 +105,6 @@ export function cancelPacket(pid: number, key: number): Uint8Array {
   return bytes;
 }
 
-/** Makes a message of the protocol. */
 export function protocolMessage(
   type: string,
   body: string | Uint8Array,

@@ -62,7 +62,6 @@ export function routedState(
   };
 }
 
-/** An epoch that is open. */
 export function openPhase(epoch: Epoch): ClusterPhase {
   return { kind: "open", epoch, handover: null };
 }

@@ -6,7 +6,6 @@ import type { ObjectStore } from "../../../../pg/archive/mod.ts";
 /** One more than a page of S3. */
 const MANY = 1001;
 
-/** Returns random bytes. */
 export function randomObject(sizeBytes: number): Uint8Array<ArrayBuffer> {
   return new Uint8Array(randomBytes(sizeBytes));
 }
